@@ -10,12 +10,12 @@ pub(super) fn next(catalog: &Catalog, health: &Health, limits: PlannerLimits) ->
     if health.to_rebuild.is_empty() {
         return None;
     }
-    let changes = catalog.pending().replicas;
+    let pending = catalog.pending();
     let mut commands = health.to_rebuild.iter().filter_map(|&(group, replica)| {
-        let is_due = match changes.get(&group) {
+        let is_due = match pending.replicas.get(&group) {
             // A corrupt learner would block its group's change forever.
             Some(change) => change.joins == Some(replica),
-            None => changes.len() < limits.replica_changes,
+            None => health.running_changes(&pending) < limits.replica_changes,
         };
         is_due.then_some(Command::Rebuild(Rebuild {
             group,

@@ -23,7 +23,7 @@ type ReplicaCounts = BTreeMap<NodeId, usize>;
 pub fn even(
     catalog: &Catalog,
     usable: &BTreeSet<NodeId>,
-    disputed: &BTreeSet<GroupId>,
+    held: &BTreeSet<GroupId>,
 ) -> Option<ChangeReplicas> {
     let pending = catalog.pending();
     let is_well = |group: &Group| {
@@ -41,8 +41,8 @@ pub fn even(
         group.replicas.len() < REPLICAS_PER_GROUP_MAX as usize
             || pending.supports(FormatLevel::Release0_5)
     };
-    // Manually placed and disputed groups come last, because admission holds their moves back.
-    let is_held = |id: GroupId| catalog.has_manual_replicas(id) || disputed.contains(&id);
+    // Manually placed groups come last, like the disputed and unavailable ones in `held`: admission holds their moves back.
+    let is_held = |id: GroupId| catalog.has_manual_replicas(id) || held.contains(&id);
     [false, true].into_iter().find_map(|is_last| {
         let is_candidate = |it: &&Group| is_movable(it) && is_held(it.id) == is_last;
         let data = Vec::from_iter(catalog.groups().filter(is_candidate));

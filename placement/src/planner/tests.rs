@@ -78,7 +78,7 @@ pub(super) fn catalog(vnodes: u32, groups_wanted: u32, nodes: &[(Roles, &str)]) 
     catalog
 }
 
-fn registered(id: u32, roles: Roles, zone: &str) -> Command {
+pub(crate) fn registered(id: u32, roles: Roles, zone: &str) -> Command {
     Command::RegisterNode(RegisterNode {
         id: NodeId(id),
         storage: StorageUuid([id as u8; 16]),

@@ -110,6 +110,7 @@ impl<'a> Constraints<'a> {
             .or_else(|| self.health.copy_hold(self.catalog, &self.pending, action))
             .or_else(|| self.planned_change(proposal))
             .or_else(|| conditions.find(|it| self.is_in(*it)).map(Hold::Waits))
+            .or_else(|| self.lost_quorum(action))
             .or_else(|| self.concurrency(action))
             .or_else(|| self.operator_priority(proposal))
             .or_else(|| self.health.timers.hold(proposal))
@@ -247,6 +248,15 @@ impl<'a> Constraints<'a> {
         }
     }
 
+    /// A membership change cannot proceed without a quorum. Only an operator may start it anyway.
+    fn lost_quorum(&self, action: &Action) -> Option<Hold> {
+        let Action::Command(Command::ChangeReplicas(change)) = action else {
+            return None;
+        };
+        let is_lost = self.health.without_quorum.contains(&change.group);
+        is_lost.then_some(Hold::NoQuorum(change.group))
+    }
+
     fn absence(&self, node: NodeId) -> Option<Hold> {
         self.catalog.node(node)?;
         self.health
@@ -302,14 +312,15 @@ impl<'a> Constraints<'a> {
     fn is_in(&self, condition: Condition) -> bool {
         let (pending, mut groups) = (&self.pending, self.catalog.groups());
         match condition {
-            Condition::ReplicaChange => !pending.replicas.is_empty(),
-            Condition::Move => !pending.moves.is_empty(),
+            Condition::ReplicaChange => self.health.running_changes(pending) > 0,
+            Condition::Move => self.health.running_moves(pending) > 0,
             Condition::Plan => !pending.planned.is_empty(),
             Condition::RuleChange => pending.rules.change.is_some(),
             Condition::GroupStart => groups.any(|group| group.state != GroupState::Active),
             Condition::GroupRemoval => !pending.emptying.is_empty(),
             Condition::NodeDown => {
-                let mut replicas = groups.flat_map(|group| &group.replicas);
+                let repairable = groups.filter(|it| !self.health.without_quorum.contains(&it.id));
+                let mut replicas = repairable.flat_map(|group| &group.replicas);
                 replicas.any(|replica| !self.live.contains(&replica.node))
             }
             Condition::GroupUnready => !self.health.unready.is_empty(),
@@ -326,13 +337,13 @@ impl<'a> Constraints<'a> {
             let busy = [from, to]
                 .into_iter()
                 .find(|it| pending.move_of(*it).is_some());
-            let is_full = pending.moves.len() >= limits.moves;
+            let is_full = self.health.running_moves(pending) >= limits.moves;
             return busy
                 .map(Hold::BusyGroup)
                 .or(is_full.then_some(Hold::Limit("balance.moves")));
         }
         let is_change = matches!(action, Action::Command(Command::ChangeReplicas(_)));
-        (is_change && pending.replicas.len() >= limits.replica_changes)
+        (is_change && self.health.running_changes(pending) >= limits.replica_changes)
             .then_some(Hold::Limit("balance.replica_changes"))
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use caucus_ring::{GroupId, NodeId, ReplicaId};
+use caucus_ring::{GroupId, NodeId, PendingChanges, ReplicaId};
 
 use super::{NodeImpairment, Proposal, Timers};
 use crate::planner::Weights;
@@ -68,5 +68,22 @@ impl Health {
     /// Returns the usable nodes that send heartbeats.
     pub(crate) fn live(&self) -> BTreeSet<NodeId> {
         &self.usable - &self.silent
+    }
+
+    /// Counts the membership changes in groups with a quorum. Any other change copies nothing, and holds up no other group.
+    pub(crate) fn running_changes(&self, pending: &PendingChanges) -> usize {
+        let groups = pending.replicas.keys();
+        groups
+            .filter(|group| !self.without_quorum.contains(*group))
+            .count()
+    }
+
+    /// Counts the moves whose source and destination both have a quorum.
+    pub(super) fn running_moves(&self, pending: &PendingChanges) -> usize {
+        let has_quorum = |group: GroupId| !self.without_quorum.contains(&group);
+        let moves = pending.moves.values();
+        moves
+            .filter(|it| has_quorum(it.from) && has_quorum(it.to))
+            .count()
     }
 }

@@ -106,7 +106,7 @@ pub(crate) enum Condition {
     RuleChange,
     GroupStart,
     GroupRemoval,
-    /// A node with a replica is down. Repairs have priority, and the node may still return.
+    /// A node is down that has a replica of a group with a quorum. Repairs have priority, and the node may still return.
     NodeDown,
     /// A group lacks a quorum or disk space, so the moves to it or from it could not finish.
     GroupUnready,

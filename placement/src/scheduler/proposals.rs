@@ -9,12 +9,13 @@ use crate::planner::{self, group_name};
 pub(super) fn propose(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
     let applied = catalog.applied_plan();
     let planned = applied.and_then(|it| it.remaining.replicas.first().copied());
+    let held = &health.disputed | &health.without_quorum;
     let replicas = [
         (Policy::PlannedReplicas, planned),
         (Policy::Shrink, super::shrink(catalog, health)),
         (
             Policy::Replicas,
-            planner::even(catalog, &health.targets(catalog), &health.disputed),
+            planner::even(catalog, &health.targets(catalog), &held),
         ),
     ];
     let replicas = replicas.into_iter();

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use caucus_ring::{
-    FormatLevel, GroupId, NodeId, PlannedMove, Revision, Rule, RuleEntry, Vnode, VnodeSet,
+    FormatLevel, GroupId, NodeId, PlannedMove, Revision, Roles, Rule, RuleEntry, Vnode, VnodeSet,
 };
 
 use super::policy::Condition;
 use super::*;
 use crate::catalog::{ChangeReplicas, Command, MoveStep, PlanCommand, RulesStep, SetRules};
 use crate::planner::Weights;
-use crate::planner::tests::serving;
+use crate::planner::tests::{registered, serving};
 
 /// Returns the health of a cluster whose nodes are all live, and whose delays have passed.
 pub(crate) fn healthy(catalog: &Catalog, weights: &Weights) -> Health {
@@ -133,6 +133,58 @@ fn a_running_move_holds_back_its_groups_and_counts_towards_the_limit() {
         hold(Policy::Balance, (3, 4), 2),
         Some(Hold::Waits(Condition::Move))
     );
+}
+
+#[test]
+fn the_stuck_changes_of_a_lost_group_hold_back_no_other_group() {
+    let mut catalog = serving(64, 4);
+    catalog.apply(registered(4, Roles::ALL, "")).answer.unwrap();
+    let replica_move = |group| {
+        Command::ChangeReplicas(ChangeReplicas {
+            group: GroupId(group),
+            to: Some(NodeId(4)),
+            from: Some(NodeId(3)),
+        })
+    };
+    for command in [vnode_move(&catalog, 1, 2), replica_move(1)] {
+        catalog.apply(command).answer.unwrap();
+    }
+    let limits = PlannerLimits {
+        moves: 1,
+        replica_changes: 1,
+        ..PlannerLimits::default()
+    };
+    let hold = |health: &Health, policy, command: Command| {
+        let constraints = Constraints::new(&catalog, health, limits);
+        holds([policy], &command, &constraints)[0]
+    };
+    let unrelated = |health: &Health| {
+        [
+            hold(health, Policy::PlannedMoves, vnode_move(&catalog, 3, 4)),
+            hold(health, Policy::EmptyGroup, vnode_move(&catalog, 3, 4)),
+            hold(health, Policy::Replicas, replica_move(3)),
+        ]
+    };
+    let mut health = healthy(&catalog, &Weights::default());
+    let waits = Some(Hold::Waits(Condition::ReplicaChange));
+    assert_eq!(unrelated(&health), [waits; 3]);
+
+    health.without_quorum = [GroupId(1)].into();
+    assert_eq!(unrelated(&health), [None; 3]);
+    assert_eq!(
+        hold(&health, Policy::PlannedMoves, vnode_move(&catalog, 3, 2)),
+        Some(Hold::BusyGroup(GroupId(2)))
+    );
+    assert_eq!(
+        hold(&health, Policy::Replicas, replica_move(1)),
+        Some(Hold::NoQuorum(GroupId(1)))
+    );
+
+    // Only the lost group has a replica on node 4.
+    health.silent = [NodeId(4)].into();
+    let constraints = Constraints::new(&catalog, &health, limits);
+    let found = holds([Policy::Replicas], &Command::Pause(false), &constraints);
+    assert_eq!(found, [None]);
 }
 
 #[test]
