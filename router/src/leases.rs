@@ -26,6 +26,11 @@ use crate::route::RoutingTable;
 use crate::router::unexpected_reply;
 use crate::{IdempotencyKey, Outcome, Router, Transacted};
 
+/// The maximum number of ids that one grant generates to find an available home group.
+const DRAWS_MAX: usize = 64;
+/// The time in which a group that is reported as unavailable must respond, before a grant with an idempotency key fails.
+const HOME_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A newly granted lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Granted {
@@ -77,6 +82,7 @@ pub enum LeaseError {
 impl Router {
     /// Grants a lease with the given id, or with a generated one if `id` is `None`. Grants with the same idempotency
     /// key create one lease. `ttl_s` ranges from 1 to [`LEASE_TTL_S_MAX`] seconds.
+    /// A generated id avoids unavailable groups, unless an idempotency key determines it.
     /// An owner requires [`caucus_ring::FormatLevel::Privileges`].
     pub async fn grant_to(
         &self,
@@ -88,8 +94,12 @@ impl Router {
     ) -> Result<Granted, LeaseError> {
         let ttl_s = ttl_s.clamp(1, LEASE_TTL_S_MAX);
         let chosen = Router::chosen_lease_id(id, name);
+        if let (None, Some(derived)) = (id, chosen) {
+            // The probe is boxed to keep the common future small.
+            Box::pin(self.check_home(derived, deadline)).await?;
+        }
         loop {
-            let drawn = chosen.unwrap_or_else(|| self.draw());
+            let drawn = chosen.unwrap_or_else(|| self.draw_available());
             let txn = TxnBuilder::new().lease(LeaseStep {
                 ttl_s,
                 owner: owner.unwrap_or_default().to_owned(),
@@ -124,6 +134,35 @@ impl Router {
         seed[..8].copy_from_slice(&self.session_number().to_le_bytes());
         seed[8..].copy_from_slice(&ticket.first.to_le_bytes());
         (xxh3_64(&seed) >> 1).max(1)
+    }
+
+    /// Like `draw`, but prefers an id whose home group is available.
+    fn draw_available(&self) -> u64 {
+        let mut ids = std::iter::repeat_with(|| self.draw()).take(DRAWS_MAX);
+        let found = ids.find(|id| self.unavailable_home(*id).is_none());
+        found.unwrap_or_else(|| self.draw())
+    }
+
+    /// Returns the home group of a lease, if the placement leader reports that group as unavailable.
+    fn unavailable_home(&self, id: u64) -> Option<(Arc<RoutingTable>, GroupId)> {
+        let unavailable = self.shared.unavailable_groups.load_full()?;
+        let table = self.table().filter(|table| table.map().has_owners())?;
+        let group = home(&table, id);
+        unavailable.contains(&group.0).then_some((table, group))
+    }
+
+    /// Fails if the home group of a lease is reported as unavailable and also fails a probe. The grant is then not sent,
+    /// so its client receives a known outcome in time to retry with another idempotency key.
+    async fn check_home(&self, id: u64, deadline: Instant) -> Result<(), crate::Error> {
+        let Some((table, group)) = self.unavailable_home(id) else {
+            return Ok(());
+        };
+        let deadline = deadline.min(Instant::now() + HOME_PROBE_TIMEOUT);
+        let probed = self.probe(&table, group, deadline).await;
+        probed.map_err(|group| {
+            let why = format!("the lease belongs to group {group}, which is unavailable");
+            crate::Error::unavailable(why, Outcome::NotApplied)
+        })
     }
 
     /// Like `draw`, for a lease whose home is the vnode of `key`. The same idempotency key yields the same id.

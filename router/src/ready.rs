@@ -84,6 +84,12 @@ impl Router {
         (self.shared.is_placement_lost).store(is_lost, Ordering::Relaxed);
     }
 
+    /// Sets the groups that the placement leader reports as unavailable. New leases avoid them.
+    pub fn set_unavailable_groups(&self, groups: &[u32]) {
+        let groups = (!groups.is_empty()).then(|| Arc::new(groups.to_vec()));
+        self.shared.unavailable_groups.store(groups);
+    }
+
     /// Sets whether a standby has replaced this cluster by force. Its nodes stay ready, because rollouts and the
     /// operator's failback need them, but [`readiness`](Self::readiness) fails.
     pub fn set_deposed(&self, is_deposed: bool) {
@@ -169,7 +175,7 @@ impl Router {
     }
 
     /// Sends the cheapest possible read to a group.
-    async fn probe(
+    pub(crate) async fn probe(
         &self,
         table: &Arc<RoutingTable>,
         group: GroupId,

@@ -98,6 +98,8 @@ pub(crate) struct RouterShared {
     pub(crate) is_catching_up: AtomicBool,
     /// Set while the node reaches no placement leader with a quorum.
     pub(crate) is_placement_lost: AtomicBool,
+    /// The groups that the placement leader has last reported as unavailable.
+    pub(crate) unavailable_groups: ArcSwapOption<Vec<u32>>,
     /// The reason why the node cannot write its audit log.
     pub(crate) audit_failure: ArcSwapOption<String>,
     /// The message for rejected writes, while the cluster follows another store.
@@ -161,6 +163,7 @@ impl Router {
                 is_leaving: AtomicBool::new(false),
                 is_catching_up: AtomicBool::new(false),
                 is_placement_lost: AtomicBool::new(false),
+                unavailable_groups: ArcSwapOption::empty(),
                 audit_failure: ArcSwapOption::empty(),
                 following: ArcSwapOption::empty(),
                 is_deposed: AtomicBool::new(false),

@@ -142,7 +142,7 @@ impl Client {
         let sent = clock::now();
         let body = json!({ "ttl": ttl.as_secs().max(1) });
         let request = Ask::post("/v1/leases".to_owned(), &body);
-        let granted = self.once(request).await?;
+        let granted = self.once(request.with_replaceable_key()).await?;
         Lease::begin(self.clone(), &granted, sent).await
     }
 

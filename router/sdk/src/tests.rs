@@ -133,6 +133,38 @@ async fn a_write_without_a_key_is_retried_after_busy_only_if_it_was_not_applied(
 }
 
 #[tokio::test]
+async fn a_lease_grant_replaces_its_key_only_while_no_attempt_can_have_been_applied() {
+    let failure = |outcome: &str| {
+        let problem = json!({"code": "unavailable", "retryable": true, "outcome": outcome});
+        response(503, &problem.to_string())
+    };
+    let key = |head: &String| {
+        let (_, rest) = head.split_once("idempotency-key: ").unwrap();
+        rest.lines().next().unwrap().to_owned()
+    };
+    for (is_grant, second, expected) in [
+        (true, failure("not_applied"), [true, true, true]),
+        (true, failure("unknown"), [true, false, false]),
+        (true, response(502, "a proxy"), [true, false, false]),
+        (false, failure("not_applied"), [false, false, false]),
+    ] {
+        let refusal = failure("not_applied");
+        let script = vec![refusal.clone(), second, refusal, response(200, DONE)];
+        let node = NodeStub::start(200, script).await;
+        // Each endpoint is tried before the first pause.
+        let client = client_of(&[&node; 4]);
+        if is_grant {
+            client.lease(LIMIT).await.unwrap();
+        } else {
+            client.put("a", &json!(1)).await.unwrap();
+        }
+        let keys = Vec::from_iter(node.heads().iter().map(key));
+        let changes = Vec::from_iter(keys.windows(2).map(|pair| pair[0] != pair[1]));
+        assert_eq!(changes, expected, "{keys:?}");
+    }
+}
+
+#[tokio::test]
 async fn only_a_retry_after_an_unknown_outcome_meets_its_own_effect() {
     let gone = response(404, r#"{"code":"lease_not_found"}"#);
     for (first, expected) in [

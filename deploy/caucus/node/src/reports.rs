@@ -111,6 +111,8 @@ impl Reporter {
     }
 
     fn publish_health(&self, health: HealthSummary) {
+        let router = &self.serving.router;
+        router.set_unavailable_groups(&health.unavailable);
         let reported = &self.context.reported;
         reported.send_modify(|it| it.health = Some(health));
     }

@@ -19,6 +19,7 @@ mod failures;
 mod guards;
 mod keys;
 mod latches;
+mod lease_homes;
 mod lease_listings;
 mod listings;
 mod locks;

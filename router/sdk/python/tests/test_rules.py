@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import socket
 from collections.abc import AsyncIterator
 
@@ -145,6 +146,40 @@ def test_a_topic_deletion_is_retried_only_if_the_node_honours_its_key(status: in
 
     assert asyncio.run(main()) == ("done" if support else "unknown")
     assert keys == keys[:1] * attempts
+
+
+@pytest.mark.parametrize(
+    ("is_grant", "second", "changes"),
+    [
+        (True, "not_applied", [True, True, True]),
+        (True, "unknown", [True, False, False]),
+        (False, "not_applied", [False, False, False]),
+    ],
+)
+def test_a_lease_grant_replaces_its_key_only_while_no_attempt_can_have_been_applied(
+    is_grant: bool, second: str, changes: list[bool]
+) -> None:
+    keys: list[str] = []
+    outcomes = ["not_applied", second, "not_applied"]
+
+    async def handle(request: web.BaseRequest) -> web.StreamResponse:
+        if "Idempotency-Key" not in request.headers:
+            return web.Response()
+        keys.append(request.headers["Idempotency-Key"])
+        if not outcomes:
+            return web.json_response({"lease": "7", "ttl": 600, "revision": 1})
+        problem = {"code": "unavailable", "status": 503, "retryable": True, "outcome": outcomes.pop(0)}
+        return web.json_response(problem, status=503, content_type="application/problem+json")
+
+    async def main() -> None:
+        async with RawTestServer(handle, host=HOST) as node, AsyncClient(f"{HOST}:{node.port}", timeout=TIMEOUT) as client:
+            if is_grant:
+                await client.lease(600)
+            else:
+                await client.put("/a", 1)
+
+    asyncio.run(main())
+    assert [old != new for old, new in itertools.pairwise(keys)] == changes
 
 
 def test_idempotent_writes_are_retried_at_a_node_that_ignores_their_key() -> None:

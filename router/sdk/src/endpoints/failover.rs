@@ -52,7 +52,7 @@ impl Endpoints {
             _ = timeout(self.timeout, self.starting_watches.closed()).await;
             retries.restart();
         }
-        let mut is_key_removed = false;
+        let (mut is_key_removed, mut may_be_applied, mut replacements) = (false, false, 0);
         loop {
             let hinted = self.follow_hint(&request).await;
             let index = self.in_use();
@@ -74,9 +74,11 @@ impl Endpoints {
                 retries.restart();
                 continue;
             }
+            may_be_applied |= retries.is_unknown || !failure.has_no_effect();
+            replacements += u32::from(failure.is_group_unavailable() && !may_be_applied);
             retries.failed(self, index, &request, failure).await?;
             if rebuilds && !is_key_removed {
-                request = build();
+                request = build().after_key_replacements(replacements);
             }
         }
     }

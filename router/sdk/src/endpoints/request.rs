@@ -23,6 +23,7 @@ pub struct Ask {
     pub(super) body: Bytes,
     repeatable: bool,
     pub(crate) has_key_fallback: bool,
+    has_replaceable_key: bool,
     pub(super) wait: Duration,
     /// The key whose hint the request follows.
     pub(super) key: Option<String>,
@@ -41,6 +42,7 @@ impl Ask {
             body: Bytes::new(),
             repeatable: false,
             has_key_fallback: false,
+            has_replaceable_key: false,
             wait: Duration::ZERO,
             key: None,
             retry_limit: RetryLimit::Timeout,
@@ -66,6 +68,27 @@ impl Ask {
     pub fn with_key_fallback(mut self) -> Ask {
         self.has_key_fallback = true;
         self
+    }
+
+    /// Replaces the idempotency key after `unavailable` or `deadline` if no attempt can have been applied, for a write whose
+    /// key selects its group. The key must be newly generated.
+    #[must_use]
+    pub fn with_replaceable_key(mut self) -> Ask {
+        self.has_replaceable_key = true;
+        self
+    }
+
+    /// Returns the request after this number of replacements of its idempotency key, if the request allows them.
+    pub(super) fn after_key_replacements(self, count: u32) -> Ask {
+        if !self.has_replaceable_key || count == 0 {
+            return self;
+        }
+        let name = HeaderName::from_static("idempotency-key");
+        let key = self.headers.get(&name).and_then(|key| key.to_str().ok());
+        match key.map(|key| format!("{key}-{count}")) {
+            Some(key) => self.own_header(name, &key),
+            None => self,
+        }
     }
 
     /// Removes the idempotency key if the request allows that. Returns whether a key was removed.

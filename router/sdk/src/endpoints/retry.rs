@@ -103,6 +103,16 @@ impl EndpointFailure {
         matches!(self.error, Error::NoAnswer { unsent: true, .. })
     }
 
+    /// Whether the attempt was not sent, or its response has `outcome: not_applied`.
+    pub(super) fn has_no_effect(&self) -> bool {
+        self.is_unsent() || self.is_not_applied
+    }
+
+    /// Whether the node has responded that a group did not serve the request in time.
+    pub(super) fn is_group_unavailable(&self) -> bool {
+        matches!(self.error.code(), Some("unavailable" | "deadline"))
+    }
+
     /// With TLS 1.3, the server's rejection of a client certificate arrives as an alert after the handshake.
     fn is_tls(&self) -> bool {
         let causes = ["fatal alert", "peer certificate", "corrupt message"];

@@ -60,7 +60,11 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
         Command::Grant { ttl, id } => {
             let body = Object::default().with("ttl", &ttl);
             let body = body.with_some("lease", id.as_ref()).end();
-            target.change(post("/v1/leases", body)).await
+            let mut request = post("/v1/leases", body);
+            if id.is_none() {
+                request = request.with_replaceable_key();
+            }
+            target.change(request).await
         }
         Command::KeepAlive { lease, once } => keep_alive(&lease, once, target).await,
         Command::Show { lease } => {

@@ -27,6 +27,8 @@ class Request:
     key: bytes | None = None
     """The key whose hint the request follows."""
     is_destructive: bool = False
+    has_replaceable_key: bool = False
+    """Whether the idempotency key selects the group, so that a new key can avoid an unavailable one."""
 
     def __str__(self) -> str:
         return f"{self.method} {self.path[:_SHOWN_PATH_MAX]}" + ("..." if len(self.path) > _SHOWN_PATH_MAX else "")

@@ -43,6 +43,10 @@ def overload_pause(error: CaucusError) -> float:
     return error.retry_after * random.uniform(1, 1.5) if is_refusal else 0
 
 
+def _is_group_unavailable(error: CaucusError) -> bool:
+    return isinstance(error, ServerError) and error.code in ("unavailable", "deadline")
+
+
 def _server_timeout(timeout: float) -> float:
     """Returns the server's timeout for one attempt, which leaves time for an attempt at another node."""
     return min(timeout * 0.4, _SERVER_TIMEOUT_MAX)
@@ -162,6 +166,8 @@ class Transport:
                 error.outcome = "unknown" if unknown else "not_applied"
                 if not error.transient:
                     raise
+                if request.has_replaceable_key and not unknown and _is_group_unavailable(error):
+                    request.once()
                 if hinted and (isinstance(error, TransportError) or (isinstance(error, ServerError) and error.status >= 500)):
                     self._hints.suspend(hinted, time.monotonic())
                     if time.monotonic() >= deadline:

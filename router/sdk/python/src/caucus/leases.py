@@ -108,7 +108,8 @@ async def grant(transport: Transport, ttl: int, delay: int = 0) -> AsyncLease:
     if ttl < 1 or delay < 0:
         raise ValueError("`ttl` must be at least 1, and `delay` must not be negative")
     sent = _clock.now()
-    lease_id = (await transport.send(Request("POST", "/v1/leases", json={"ttl": ttl + delay}).once()))["lease"]
+    request = Request("POST", "/v1/leases", json={"ttl": ttl + delay}, has_replaceable_key=True)
+    lease_id = (await transport.send(request.once()))["lease"]
     # After a failover, little of the TTL is known to remain, so a keepalive comes first.
     if _clock.now() - sent > ttl / 3:
         if (renewed := await _renew(transport, lease_id, ttl, _clock.now() + transport.timeout)) is None:
