@@ -5,6 +5,7 @@ mod exits;
 mod fail_points;
 mod full_disk;
 mod lost_disk;
+mod lost_group;
 mod mixed_workload;
 mod node_crashes;
 mod partial;
