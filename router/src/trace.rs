@@ -7,7 +7,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::shard::{Reply, Timing};
-use caucus_ring::{GroupId, NodeId};
+use caucus_ring::{ClusterMap, GroupId, NodeId, VnodeRanges};
 use caucus_sync::Mutex;
 use tokio::time::Instant;
 
@@ -43,6 +43,8 @@ struct TraceLog {
     /// The start of the first attempt or backoff, and the end of the last.
     span: Option<(Instant, Instant)>,
     call: Option<&'static str>,
+    /// The number of groups of the request's widest key range, or 0 if no range spans groups.
+    range_groups: usize,
 }
 
 impl TraceLog {
@@ -67,6 +69,9 @@ impl TraceLog {
             if time.as_millis() > 0 {
                 parts.push(format!("{name} {} ms", time.as_millis()));
             }
+        }
+        if self.range_groups > 0 {
+            parts.push(format!("key range spans {} groups", self.range_groups));
         }
         parts.join("; ")
     }
@@ -166,6 +171,24 @@ impl Drop for Pause {
             seen.add(self.0, took);
             seen.backoff += took;
         });
+    }
+}
+
+/// Records the number of groups that one key range of the request involves.
+pub(crate) fn record_range_groups(groups: usize) {
+    if groups > 1 {
+        _ = TRACE.try_with(|trace| {
+            let mut seen = trace.lock();
+            seen.range_groups = seen.range_groups.max(groups);
+        });
+    }
+}
+
+/// Like [`record_range_groups`], for a range that is not yet partitioned by group.
+pub(crate) fn record_range(map: &ClusterMap, range: &VnodeRanges) {
+    let only = range.vnodes().only();
+    if only.is_none_or(|vnode| map.splits().is_split(vnode)) {
+        record_range_groups(map.split_by_group(range).len());
     }
 }
 
@@ -281,6 +304,17 @@ mod tests {
         assert_eq!(log.breakdown(None), line);
         let breakdown = log.breakdown(Some(1889 * MS));
         assert_eq!(breakdown, format!("{line}; outside the groups 1818 ms"));
+    }
+
+    #[test]
+    fn the_breakdown_names_the_groups_of_the_widest_range() {
+        let trace = Trace::begin(Instant::now(), MS);
+        TRACE.sync_scope(trace.clone(), || record_range_groups(1));
+        assert_eq!(trace.breakdown(None), "");
+        for groups in [3, 60, 2] {
+            TRACE.sync_scope(trace.clone(), || record_range_groups(groups));
+        }
+        assert_eq!(trace.breakdown(None), "key range spans 60 groups");
     }
 
     #[test]

@@ -334,6 +334,7 @@ fn shares(
             }
             Touched::Range(span) => {
                 let range = map.route_range(&span.start, &span.end);
+                crate::trace::record_range(map, &range);
                 span.vnodes = range.to_packed().into();
                 return vnodes.union_with(&range);
             }

@@ -46,7 +46,7 @@ pub enum OperatorCommand {
     /// Show and move vnodes, the ranges of the ring that groups own.
     #[command(subcommand)]
     Vnode(Targeted<cluster::Vnode>),
-    /// Show each group's share of the ring, or locate a key.
+    /// Show each group's share of the ring, or locate a key or a prefix.
     #[command(subcommand)]
     Ring(Targeted<cluster::Ring>),
     /// Show and change routing rules: the part of a key that determines its group.

@@ -39,6 +39,29 @@ async fn the_cluster_is_described() {
 }
 
 #[tokio::test]
+async fn the_ring_names_the_groups_of_a_prefix() {
+    let server = FrontendServer::open().await;
+    let mut client = server.client().await;
+    for prefix in ["", "/app/", "/app/db"] {
+        let path = format!("/v1/ring?prefix={prefix}");
+        let wide = client.get(&path).await.json();
+        assert_eq!(wide["prefix"], prefix);
+        assert_eq!(wide["group_count"], 3);
+        assert_eq!(wide["cluster_group_count"], 3);
+    }
+    for prefix in ["/app/db/", "app/"] {
+        let path = format!("/v1/ring?prefix={prefix}");
+        let narrow = client.get(&path).await.json();
+        let path = format!("/v1/ring?key={prefix}key");
+        let home = client.get(&path).await.json();
+        assert_eq!(narrow["group_count"], 1);
+        assert_eq!(narrow["groups"][0], home["group"]);
+    }
+    let both = client.get("/v1/ring?prefix=/a/&key=/a/b").await;
+    both.is_problem(400, "bad_query_value");
+}
+
+#[tokio::test]
 async fn probes_report_liveness_readiness_and_metrics() {
     let server = FrontendServer::open().await;
     let mut client = server.client().await;

@@ -63,11 +63,11 @@ fn views() -> Vec<Operation> {
         get(
             "get_ring",
             "/v1/ring",
-            "Returns each group's share of the ring, or the location of a key",
+            "Returns each group's share of the ring, the location of a key, or the groups of a prefix",
         )
         .shows(super::ring)
-        .query(&["key", "key64"])
-        .gives(200, either([ring(), home()]))
+        .query(&["key", "key64", "prefix"])
+        .gives(200, either([ring(), home(), prefix_groups()]))
         .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
         top_view(),
     ]
@@ -177,6 +177,14 @@ fn home() -> Value {
         .has("leader", or_null(leader.named("LeadingNode")))
         .has("replicas", or_null(list(replica())))
         .named("Home")
+}
+
+fn prefix_groups() -> Value {
+    fields()
+        .texts("prefix? prefix64?")
+        .numbers("group_count cluster_group_count epoch")
+        .list("groups", number())
+        .named("PrefixGroups")
 }
 
 /// Returns the schema of a `/v1/top` row, whose fields depend on `by`.

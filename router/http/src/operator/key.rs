@@ -1,8 +1,9 @@
-//! Locates a key in the cluster.
+//! Locates a key or a prefix in the cluster.
 
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_access::json::name;
+use caucus_api::range::prefix_end;
 use caucus_ring::{NodeId, hash};
 use serde_json::{Value, json};
 
@@ -47,5 +48,25 @@ pub(super) fn describe(
     name(&mut described, "key", &key);
     name(&mut described, "routing_key", routing_key.as_bytes());
     splits::add_range(&mut described, &map, vnode, &key, names);
+    Ok(described)
+}
+
+/// Describes the groups that an operation on a prefix involves, whether or not they hold keys with that prefix.
+pub(super) fn describe_prefix(frontend: &Frontend, prefix: &[u8]) -> Result<Value, Problem> {
+    // The empty prefix selects all keys.
+    if !prefix.is_empty() {
+        key::checked(Bytes::copy_from_slice(prefix))?;
+    }
+    let map = frontend.map().ok_or_else(no_map)?;
+    let end = prefix_end(prefix).unwrap_or_default();
+    let parts = map.split_by_group(&map.route_range(prefix, &end));
+    let groups = Vec::from_iter(parts.iter().map(|(group, _)| group.0));
+    let mut described = json!({
+        "group_count": groups.len(),
+        "cluster_group_count": map.shares().len(),
+        "groups": groups,
+        "epoch": map.epoch().0,
+    });
+    name(&mut described, "prefix", prefix);
     Ok(described)
 }

@@ -108,12 +108,22 @@ async fn vnode(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
 }
 
 async fn ring(call: HttpCall<'_>) -> Result<Value, Problem> {
-    match (call.params.get("key"), call.params.get("key64")) {
-        (None, None) => {
+    let has_key = call
+        .params
+        .get("key")
+        .or(call.params.get("key64"))
+        .is_some();
+    match (has_key, call.params.get("prefix")) {
+        (false, None) => {
             let map = call.views.system.map().ok_or_else(seen::no_map)?;
             Ok(ring::ring(&map, &KeyNames::of(call.frontend)))
         }
-        _ => key::describe(
+        (false, Some(prefix)) => key::describe_prefix(&call.views.system, prefix),
+        (true, Some(_)) => Err(Problem::new(
+            Code::BadQueryValue,
+            "specify either a key or a `prefix`",
+        )),
+        (true, None) => key::describe(
             &call.views.system,
             call.params,
             &KeyNames::of(call.frontend),

@@ -41,11 +41,14 @@ pub enum Vnode {
 /// `caucus ring`.
 #[derive(Debug, Subcommand)]
 pub enum Ring {
-    /// Show each group's share of the ring and the split directories, or the location of a key.
+    /// Show each group's share of the ring and the split directories, the location of a key, or the groups of a prefix.
     Show {
         /// The key whose vnode, group and nodes to show.
         #[arg(long)]
         key: Option<String>,
+        /// The prefix whose groups to show. A listing, a watch or a deletion of the prefix involves all of them.
+        #[arg(long, conflicts_with = "key")]
+        prefix: Option<String>,
     },
 }
 
@@ -70,9 +73,10 @@ pub(crate) async fn vnode(Targeted(command, target): Targeted<Vnode>) -> Result<
 }
 
 pub(crate) async fn ring(
-    Targeted(Ring::Show { key }, target): Targeted<Ring>,
+    Targeted(Ring::Show { key, prefix }, target): Targeted<Ring>,
 ) -> Result<(), Fatal> {
-    print(target, Query("/v1/ring".to_owned()).with("key", key).0).await
+    let query = Query("/v1/ring".to_owned()).with("key", key);
+    print(target, query.with("prefix", prefix).0).await
 }
 
 /// Waits until a group is removed, which happens shortly after its last vnode has moved.

@@ -115,6 +115,16 @@ fn ring(v: &mut CommandView<'_>) {
             ("Leader address", "leader.client_address", Name),
         ]);
     }
+    if v.has("prefix") {
+        v.say("The prefix involves {group_count} of {cluster_group_count group}.");
+        match v.rows("groups").len() {
+            1 => v.hint("Group {groups} serves all of its keys."),
+            _ => {
+                v.hint("A listing, a watch or a deletion of the prefix needs each of these groups.")
+            }
+        }
+        return;
+    }
     v.screen.table(v.rows("groups"), SHARES);
     v.hint("The ring has {vnodes vnode} at epoch {epoch}.");
     directories(v, "splits");
