@@ -51,6 +51,7 @@ mod fan_out;
 mod get;
 mod global_read;
 mod granted;
+mod group_buffer;
 mod hint;
 mod idempotency_key;
 mod latches;

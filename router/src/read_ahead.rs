@@ -1,27 +1,34 @@
 //! Keeps the items that groups returned beyond the end of a merged page.
 //!
-//! A page ends where the first group's part ends. Without this buffer, a group whose keys come later would read and send the same
-//! part again for every page before them.
+//! Without these buffers, a group whose keys come later would read and send the same share again for every page before them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
-use caucus_api::ReplyBody;
-use caucus_api::shard::Reply;
-use caucus_ring::{Epoch, GroupId};
+use caucus_api::limits::PAGE_BYTES_MAX;
+use caucus_ring::{Epoch, GroupId, Revision};
 use caucus_sync::Mutex;
 
-/// The buffer of one listing at a fixed revision. It holds the last reply of each group, at most one page in total.
-/// Between pages, the listing may only advance its start, change its limit or stop counting.
-#[derive(Debug, Clone, Default)]
-pub struct ReadAhead(Arc<Mutex<Replies>>);
+use crate::group_buffer::GroupBuffer;
 
-#[derive(Debug, Default)]
-struct Replies {
-    /// The map that assigned the vnodes of these replies.
-    epoch: Option<Epoch>,
-    groups: BTreeMap<GroupId, Reply>,
+/// The maximum total of the bytes that the buffers of a listing hold beyond one share each.
+const EXCESS_BYTES_MAX: usize = 2 * PAGE_BYTES_MAX;
+
+/// The buffers of one listing at a fixed revision. Between pages, the listing may only change its start or its limit, or
+/// stop counting.
+#[derive(Debug, Clone, Default)]
+pub struct ReadAhead(Arc<Mutex<Option<Leftovers>>>);
+
+/// The epoch of the map that assigned the vnodes of the buffers, and the revision of their items.
+pub(crate) type BufferOrigin = (Epoch, Revision);
+
+#[derive(Debug)]
+struct Leftovers {
+    origin: BufferOrigin,
+    /// The buffers lack the keys before this one.
+    start: Bytes,
+    buffers: BTreeMap<GroupId, GroupBuffer>,
 }
 
 impl PartialEq for ReadAhead {
@@ -33,29 +40,58 @@ impl PartialEq for ReadAhead {
 impl Eq for ReadAhead {}
 
 impl ReadAhead {
-    /// Returns the remainder of a group's last reply, or `None` if the group must be queried.
-    pub(crate) fn rest(&self, epoch: Epoch, group: GroupId, start: &Bytes) -> Option<Reply> {
-        let mut replies = self.of(epoch);
-        let reply = replies.groups.get_mut(&group)?;
-        let Some(ReplyBody::Listed(listed)) = &mut reply.body else {
-            return None;
-        };
-        // The page that fetched the reply has reported its cost.
-        reply.scanned_bytes = 0;
-        listed.items.retain(|item| item.key >= *start);
-        (!listed.items.is_empty() || !listed.more).then(|| reply.clone())
+    /// Removes the buffers, and returns those that can serve a page from `start`. The other groups must be queried.
+    pub(crate) fn take(
+        &self,
+        origin: BufferOrigin,
+        start: &Bytes,
+    ) -> BTreeMap<GroupId, GroupBuffer> {
+        let kept = self.lock().take();
+        let kept = kept.filter(|kept| kept.origin == origin && kept.start <= *start);
+        let mut buffers = kept.map(|kept| kept.buffers).unwrap_or_default();
+        buffers.retain(|_, buffer| {
+            // The page that fetched the items has reported their cost.
+            buffer.scanned_bytes = 0;
+            let items = &mut buffer.listed.items;
+            let passed = items.partition_point(|item| item.key < *start);
+            items.drain(..passed);
+            !buffer.is_drained()
+        });
+        buffers
     }
 
-    pub(crate) fn keep(&self, epoch: Epoch, group: GroupId, reply: &Reply) {
-        self.of(epoch).groups.insert(group, reply.clone());
+    /// Keeps buffers for the page from `start`. Beyond the memory limit, large buffers with distant keys are dropped.
+    pub(crate) fn keep(
+        &self,
+        origin: BufferOrigin,
+        start: Bytes,
+        mut buffers: Vec<(GroupId, GroupBuffer)>,
+        share_bytes: usize,
+    ) {
+        buffers.retain(|(_, buffer)| !buffer.is_drained());
+        buffers.sort_by_cached_key(|(_, it)| it.listed.items.first().map(|item| item.key.clone()));
+        let mut free_bytes = EXCESS_BYTES_MAX;
+        buffers.retain_mut(|(_, buffer)| {
+            if buffer.listed.items.is_empty() {
+                buffer.listed.items = Vec::new();
+                return true;
+            }
+            let excess = buffer.refilled_bytes.saturating_sub(share_bytes);
+            let fits = excess <= free_bytes;
+            if fits {
+                free_bytes -= excess;
+            }
+            fits
+        });
+        *self.lock() = Some(Leftovers {
+            origin,
+            start,
+            buffers: BTreeMap::from_iter(buffers),
+        });
     }
 
-    fn of(&self, epoch: Epoch) -> MutexGuard<'_, Replies> {
-        let mut replies = self.0.lock().expect("the mutex is not poisoned");
-        if replies.epoch.replace(epoch) != Some(epoch) {
-            replies.groups.clear();
-        }
-        replies
+    fn lock(&self) -> MutexGuard<'_, Option<Leftovers>> {
+        self.0.lock().expect("the mutex is not poisoned")
     }
 }
 
@@ -64,61 +100,49 @@ mod tests {
     use caucus_api::shard::{Item, Listed};
 
     use super::*;
-    use crate::merge::merge;
 
-    const PART_KEYS: usize = 10;
+    const ORIGIN: BufferOrigin = (Epoch(1), Revision(7));
 
-    /// Lists 900 keys of three groups, and returns the number of keys that the groups sent.
-    fn keys_sent(owner: fn(usize) -> usize, epoch_of_page: fn(u64) -> u64) -> usize {
-        let key = |number: usize| Bytes::from(format!("{number:04}"));
-        let (ahead, mut next) = (ReadAhead::default(), Some(Bytes::new()));
-        let (mut sent, mut found, mut pages) = (0, Vec::new(), 0);
-        while let Some(start) = next {
-            let epoch = Epoch(epoch_of_page(pages));
-            pages += 1;
-            let parts = [0, 1, 2].map(|group: u32| {
-                let reply = ahead
-                    .rest(epoch, GroupId(group), &start)
-                    .unwrap_or_else(|| {
-                        let owned = (0..900)
-                            .filter(|n| (owner(*n) + epoch.0 as usize) % 3 == group as usize);
-                        let mut keys = owned.map(key).filter(|key| *key >= start);
-                        let part = keys.by_ref().take(PART_KEYS);
-                        let listed = Listed {
-                            items: part.map(|key| Item { key, record: None }).collect(),
-                            more: keys.next().is_some(),
-                            ..Listed::default()
-                        };
-                        sent += listed.items.len();
-                        let body = Some(ReplyBody::Listed(listed));
-                        let reply = Reply {
-                            body,
-                            ..Reply::default()
-                        };
-                        ahead.keep(epoch, GroupId(group), &reply);
-                        reply
-                    });
-                match reply.body {
-                    Some(ReplyBody::Listed(listed)) => listed,
-                    other => panic!("{other:?}"),
-                }
-            });
-            let merged = merge(parts.into(), 25).unwrap();
-            found.extend(merged.items.into_iter().map(|item| item.key));
-            next = merged.next;
-        }
-        assert_eq!(found, (0..900).map(key).collect::<Vec<_>>());
-        sent
+    /// Returns a buffer for the page from `b`. The groups 1, 2 and 3 hold the keys `d`, `c` and `b`.
+    fn filled(refilled_bytes: usize) -> ReadAhead {
+        let buffers = [(1, "d"), (2, "c"), (3, "b")].map(|(group, key)| {
+            let item = Item {
+                key: Bytes::from(key),
+                record: None,
+            };
+            let buffer = GroupBuffer {
+                listed: Listed {
+                    items: vec![item],
+                    more: true,
+                    ..Listed::default()
+                },
+                revision: 7,
+                scanned_bytes: 0,
+                refilled_bytes,
+            };
+            (GroupId(group), buffer)
+        });
+        let ahead = ReadAhead::default();
+        ahead.keep(ORIGIN, Bytes::from("b"), buffers.into(), 100);
+        ahead
+    }
+
+    fn groups(ahead: &ReadAhead, origin: BufferOrigin, start: &'static str) -> Vec<u32> {
+        let buffers = ahead.take(origin, &Bytes::from(start));
+        buffers.keys().map(|group| group.0).collect()
     }
 
     #[test]
-    fn groups_send_each_key_once() {
-        assert_eq!(keys_sent(|key| key / 300, |_| 1), 900);
-        assert_eq!(keys_sent(|key| key * key % 7, |_| 1), 900);
+    fn buffers_serve_only_later_keys_of_the_same_map_and_revision() {
+        assert_eq!(groups(&filled(0), ORIGIN, "b"), [1, 2, 3]);
+        assert_eq!(groups(&filled(0), ORIGIN, "c"), [1, 2]);
+        assert!(groups(&filled(0), ORIGIN, "a").is_empty());
+        assert!(groups(&filled(0), (Epoch(2), Revision(7)), "b").is_empty());
+        assert!(groups(&filled(0), (Epoch(1), Revision(8)), "b").is_empty());
     }
 
     #[test]
-    fn a_new_map_discards_the_buffer() {
-        assert!(keys_sent(|key| key / 300, |page| page / 7) > 900);
+    fn the_memory_limit_drops_the_most_distant_keys() {
+        assert_eq!(groups(&filled(PAGE_BYTES_MAX), ORIGIN, "b"), [2, 3]);
     }
 }

@@ -58,10 +58,10 @@ mod tests {
 
     #[test]
     fn an_older_page_and_a_transient_error_are_not_shared() {
-        let page = super::super::page(Vec::new(), &Listing::default(), Revision(7));
+        let page = super::super::page(&mut [], &[], &Listing::default(), Revision(7));
         for (result, at_least, is_shared) in [
-            (page.clone(), 7, true),
-            (page, 8, false),
+            (Ok(page.clone()), 7, true),
+            (Ok(page), 8, false),
             (Err(Error::compacted(3)), 0, true),
             (Err(Error::no_map(Outcome::Read)), 0, false),
         ] {

@@ -4,14 +4,14 @@
 //! page that includes several of its groups is read at one revision. Within the directory, the ranges are in key order, so
 //! most pages need only the first group.
 
-use caucus_api::ReplyBody;
-use caucus_api::shard::Reply;
 use caucus_ring::{GroupId, VnodeRanges, VnodeSet};
 use futures::future::try_join_all;
 
-use super::{Listing, PageQuery};
+use super::{Listing, Page, PageQuery, page};
 use crate::Reason;
 use crate::attempt::RequestError;
+use crate::group_buffer::PageSize;
+use crate::merge::{self, MergeLimits};
 
 /// A group, and its part of a listing.
 pub(super) type GroupPart = (GroupId, VnodeRanges);
@@ -32,10 +32,7 @@ pub(super) fn spans_ranges(groups: &[GroupPart]) -> bool {
 
 impl PageQuery<'_> {
     /// Reads a listing without a revision at the last granted revision.
-    pub(super) async fn list_snapshot(
-        self,
-        groups: Vec<GroupPart>,
-    ) -> Result<Vec<Reply>, RequestError> {
+    pub(super) async fn list_snapshot(self, groups: Vec<GroupPart>) -> Result<Page, RequestError> {
         loop {
             let granted = self.router.granted(self.deadline).await;
             let revision = granted.map_err(RequestError::Failed)?;
@@ -51,14 +48,7 @@ impl PageQuery<'_> {
                 // The pin is broken, and the client did not ask for this revision.
                 Err(RequestError::Failed(error))
                     if matches!(error.reason, Reason::Compacted { .. }) => {}
-                Err(failed) => return Err(failed),
-                Ok(mut replies) => {
-                    // A group may have applied later writes, which the page does not reflect.
-                    replies
-                        .iter_mut()
-                        .for_each(|reply| reply.revision = revision.0);
-                    return Ok(replies);
-                }
+                result => return result,
             }
         }
     }
@@ -68,35 +58,44 @@ impl PageQuery<'_> {
     pub(super) async fn list_in_order(
         self,
         mut groups: Vec<GroupPart>,
-    ) -> Result<Vec<Reply>, RequestError> {
+    ) -> Result<Page, RequestError> {
         let listing = self.listing;
         groups.sort_by(|one, other| first_key(one).cmp(first_key(other)));
-        let query = |part: &GroupPart, parts, listing| {
-            PageQuery { listing, ..self }.list_group(part.clone(), parts)
-        };
-        let counting = Listing {
-            limit: 1,
-            keys_only: true,
-            ..listing.clone()
-        };
         if listing.count_only || listing.hash {
-            return try_join_all(groups.iter().map(|part| query(part, groups.len(), listing)))
-                .await;
+            return self.list_shares(&groups).await;
         }
-        let (first, rest) = (query(&groups[0], 1, listing).await?, &groups[1..]);
-        let last = match &first.body {
-            Some(ReplyBody::Listed(listed)) if listed.more => listed.items.last(),
-            Some(_) | None => None,
-        };
-        let of_rest = match last.is_some_and(|last| &last.key[..] < first_key(&rest[0])) {
-            true if !listing.count => return Ok(vec![first]),
+        let rest = &groups[1..];
+        let limits = MergeLimits::new(listing, rest.len());
+        let first = self.list_group(&groups[0], limits.page, false).await?;
+        let last = first.listed.items.last().filter(|_| first.listed.more);
+        let ends_in_first = last.is_some_and(|last| &last.key[..] < first_key(&rest[0]));
+        let mut buffers = vec![first];
+        if !ends_in_first {
+            let shares = try_join_all(
+                rest.iter()
+                    .map(|part| self.list_group(part, limits.share, false)),
+            );
+            buffers.extend(shares.await?);
+            return self.complete_page(&groups, &mut buffers, &limits).await;
+        }
+        if listing.count {
             // The merge ends the page before any of their keys. A page of one key lets a group cache its count.
-            true => &counting,
-            false => listing,
-        };
-        let mut replies =
-            try_join_all(rest.iter().map(|part| query(part, rest.len(), of_rest))).await?;
-        replies.push(first);
-        Ok(replies)
+            let listing = &Listing {
+                keys_only: true,
+                ..listing.clone()
+            };
+            let counting = PageQuery { listing, ..self };
+            let size = PageSize {
+                keys: 1,
+                ..limits.share
+            };
+            let counts = try_join_all(
+                rest.iter()
+                    .map(|part| counting.list_group(part, size, false)),
+            );
+            buffers.extend(counts.await?);
+        }
+        let order = merge::plan(&buffers, &limits).order;
+        Ok(page(&mut buffers, &order, listing, self.at_least))
     }
 }
