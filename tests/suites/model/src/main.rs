@@ -4,6 +4,7 @@
 mod attempts;
 mod case;
 mod checker;
+mod deferred_reads;
 mod early_grants;
 mod entries;
 mod feed;
@@ -69,7 +70,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests key_ages ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules relocated_history settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits shared_catch_up shared_frontier read_ahead resumed_copy pins);
+families!(oracle store lease entries attempts requests key_ages ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules relocated_history settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits shared_catch_up shared_frontier read_ahead resumed_copy deferred_reads pins);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
