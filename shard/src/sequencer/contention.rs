@@ -8,7 +8,7 @@ use std::time::Duration;
 use caucus_api::WriteAction;
 use caucus_api::placement::Contention;
 use caucus_api::shard::Write;
-use caucus_ring::VnodeRanges;
+use caucus_state::txn;
 use caucus_sync::Mutex;
 use prost::Message;
 
@@ -16,8 +16,6 @@ use crate::write::job::{Step, WriteJob};
 
 /// The maximum number of vnode sets per group and report.
 const SETS_MAX: usize = 256;
-/// Transactions that access more vnodes are not recorded.
-const SET_VNODES_MAX: usize = 16;
 
 /// The number of conflicts and their total waiting time, by sorted vnodes.
 type Totals = BTreeMap<Vec<u32>, (u32, Duration)>;
@@ -55,7 +53,7 @@ impl ContentionTable {
     }
 }
 
-/// Returns the vnodes of all participants of a transaction.
+/// Returns the vnodes of all participants of a transaction, unless they are too many to colocate.
 fn accessed_vnodes(job: &WriteJob) -> Option<Vec<u32>> {
     if !matches!(job.step, Some(Step::Join { .. } | Step::Settle { .. })) {
         return None;
@@ -65,10 +63,7 @@ fn accessed_vnodes(job: &WriteJob) -> Option<Vec<u32>> {
         WriteAction::Settle(settle) => settle.prepare?,
         _ => return None,
     };
-    let mut all = VnodeRanges::new();
-    for participant in &prepare.participants {
-        all.union_with(&VnodeRanges::from_packed(&participant.vnodes).ok()?);
-    }
-    let vnodes = all.vnodes();
-    (vnodes.len() <= SET_VNODES_MAX).then(|| vnodes.iter().map(|vnode| vnode.0.into()).collect())
+    let all = txn::few_vnodes(&prepare)?;
+    let vnodes = all.vnodes().iter().map(|vnode| vnode.0.into());
+    Some(vnodes.collect())
 }

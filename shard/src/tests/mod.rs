@@ -2,6 +2,7 @@
 //! controls.
 
 mod deadlines;
+mod deferred_reads;
 mod idempotency_keys;
 mod impossible;
 mod ingest;

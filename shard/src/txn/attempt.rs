@@ -15,6 +15,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::TxnCoordinator;
+use super::deferred::DrivenRequest;
 use crate::caller::Caller;
 use crate::write::job::{Step, WriteJob};
 
@@ -110,7 +111,7 @@ impl TxnCoordinator {
     /// Completes a decided attempt: commits in all groups, collects the responses, and forgets the decision.
     pub(super) async fn finish(
         &self,
-        write: &Write,
+        request: DrivenRequest<'_>,
         prepare: &Prepare,
         attempt: u64,
         (decided, votes): (TxnDone, &[Part]),
@@ -125,7 +126,7 @@ impl TxnCoordinator {
         );
         let forgotten = decided.forgotten;
         // The commits continue after the client's deadline.
-        let (this, id, taken) = (self.clone(), write.id, path.clone());
+        let (this, id, taken) = (self.clone(), request.write.id, path.clone());
         let groups: Vec<u32> = self.others_of(prepare).collect();
         let committing = tokio::spawn(async move {
             this.commit_others(id, &groups, attempt, revision, taken)
@@ -145,20 +146,29 @@ impl TxnCoordinator {
                 ..TxnDone::default()
             });
         }
+        let mut deferred = Vec::new();
+        if !request.readers.is_empty() {
+            match Box::pin(self.read_deferred(request, tree, &decided, deadline)).await {
+                Ok(parts) => deferred = parts,
+                Err(outcome) => return outcome,
+            }
+        }
         let answers = match tokio::time::timeout_at(deadline, committing).await {
             Ok(Ok(answers)) => answers,
             Ok(Err(_)) | Err(_) => {
                 return AttemptOutcome::Lost(Failure::Deadline { unknown: true });
             }
         };
-        let all = answers.into_iter().collect();
-        Box::pin(self.merge_response(write, (prepare, tree), (decided, votes), all, deadline)).await
+        let deferred = deferred.into_iter().map(Some);
+        let all = answers.into_iter().chain(deferred).collect();
+        let merged = self.merge_response(request, (prepare, tree), (decided, votes), all, deadline);
+        Box::pin(merged).await
     }
 
-    /// Builds the response of a committed attempt. `all` has the other participants' results, unless one is missing.
+    /// Builds the response of a committed attempt. `all` has the results of all other groups, unless one is missing.
     async fn merge_response(
         &self,
-        write: &Write,
+        request: DrivenRequest<'_>,
         (prepare, tree): (&Prepare, &Txn),
         (decided, votes): (TxnDone, &[Part]),
         all: Option<Vec<Vec<Answer>>>,
@@ -185,10 +195,8 @@ impl TxnCoordinator {
             done.answers = answers;
             return AttemptOutcome::Answer(done);
         }
-        match self.read_again(write, prepare, done, deadline).await {
-            Ok(done) => AttemptOutcome::Answer(done),
-            Err(failure) => AttemptOutcome::Lost(unknown(failure)),
-        }
+        self.rebuild_response(request, prepare, done, deadline)
+            .await
     }
 
     /// Commits in all other participants and returns their responses, with `None` for those that had already committed

@@ -25,6 +25,7 @@ impl TxnCoordinator {
         let Some(tree) = &prepare.txn else {
             return Ok(None);
         };
+        let groups = prepare.participants.as_slice();
         let evaluate = Evaluate {
             txn: Some(tree.clone()),
             base,
@@ -35,7 +36,7 @@ impl TxnCoordinator {
             // Without compares the path is already known.
             false => txn::path(tree, &[]),
             true => {
-                let found = self.call_all(write, prepare, &evaluate, deadline).await?;
+                let found = self.call_all(write, groups, &evaluate, deadline).await?;
                 let parts = found.into_iter().map(|body| match body {
                     ReplyBody::Prepared(part) => Some(part),
                     _ => None,
@@ -56,7 +57,7 @@ impl TxnCoordinator {
             ..evaluate
         };
         let (mut parts, mut problems) = (Vec::new(), Vec::<Problem>::new());
-        for body in self.call_all(write, prepare, &evaluate, deadline).await? {
+        for body in self.call_all(write, groups, &evaluate, deadline).await? {
             let ReplyBody::Txn(done) = body else {
                 return Ok(None);
             };
@@ -70,7 +71,7 @@ impl TxnCoordinator {
             problems.extend(done.problem);
             parts.push(done.answers);
         }
-        if parts.len() < prepare.participants.len() {
+        if parts.len() < groups.len() {
             return Ok(None);
         }
         if let Some(problem) = txn::first_problem(tree, &path, &problems) {
@@ -100,16 +101,15 @@ impl TxnCoordinator {
         })
     }
 
-    /// Sends an evaluation to all participants and returns their responses.
+    /// Sends an evaluation to some groups and returns their responses.
     pub(super) async fn call_all(
         &self,
         write: &Write,
-        prepare: &Prepare,
+        groups: &[Participant],
         evaluate: &Evaluate,
         deadline: Instant,
     ) -> Result<Vec<ReplyBody>, Failure> {
-        let shares: BTreeMap<u32, _> = prepare
-            .participants
+        let shares: BTreeMap<u32, _> = groups
             .iter()
             .map(|participant| (participant.group, participant.vnodes.clone()))
             .collect();

@@ -24,6 +24,7 @@ use super::attempt::{
     AttemptOutcome, CONFLICT_PAUSE, END_WAIT, PrepareFailure, YesVote, definite, reserve,
     split_prepare, step, unknown,
 };
+use super::deferred::DrivenRequest;
 use crate::live_attempts::AttemptGuard;
 use crate::write::job::WriteJob;
 
@@ -118,7 +119,7 @@ impl TxnCoordinator {
         );
         match self.propose_step(decided, deadline).await {
             Ok(ReplyBody::Txn(done)) => {
-                self.finish(write, prepare, attempt, (done, &[]), deadline)
+                self.finish(whole(write), prepare, attempt, (done, &[]), deadline)
                     .await
             }
             Ok(_) => AttemptOutcome::Lost(Failure::Internal(
@@ -191,7 +192,7 @@ impl TxnCoordinator {
         match self.propose_step(aborted, deadline).await {
             Ok(ReplyBody::Txn(done)) => {
                 return self
-                    .finish(write, prepare, attempt, (done, &[]), deadline)
+                    .finish(whole(write), prepare, attempt, (done, &[]), deadline)
                     .await;
             }
             Ok(_) => {}
@@ -199,6 +200,14 @@ impl TxnCoordinator {
         }
         self.abort_others(write, prepare, attempt);
         AttemptOutcome::Failed(definite(failure))
+    }
+}
+
+/// Returns a request in which all groups vote.
+fn whole(write: &Write) -> DrivenRequest<'_> {
+    DrivenRequest {
+        write,
+        readers: &[],
     }
 }
 

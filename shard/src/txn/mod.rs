@@ -8,6 +8,7 @@
 //!
 //! The coordinator does not prepare: one Settle entry checks its keys, executes its part and records the decision.
 //! `settle` drives an attempt up to the decision, and `attempt` completes it. `legacy` serves format levels up to 4.
+//! `deferred` serves the groups that only contribute small reads, and need no Prepare.
 //!
 //! In-memory state is only a cache: [`recover`](TxnCoordinator::recover) finds transactions in the state that no driver
 //! on this leader owns, and resolves them (protocols.md §6). A commit is reported to the client only after it is
@@ -15,6 +16,7 @@
 
 mod attempt;
 mod attempt_ids;
+mod deferred;
 mod evaluate;
 mod legacy;
 mod no_op_check;

@@ -66,7 +66,7 @@ impl TxnCoordinator {
             false => txn::path(tree, &[]),
             true => {
                 let found = self
-                    .call_all(write, prepare, &request, deadline)
+                    .call_all(write, &prepare.participants, &request, deadline)
                     .await
                     .ok()?;
                 let parts = found.into_iter().map(|body| match body {
@@ -94,7 +94,7 @@ impl TxnCoordinator {
             ..request
         };
         let responses = self
-            .call_all(write, prepare, &request, deadline)
+            .call_all(write, &prepare.participants, &request, deadline)
             .await
             .ok()?;
         Some(

@@ -27,6 +27,7 @@ use super::attempt::{
     AttemptOutcome, CONFLICT_PAUSE, END_WAIT, PrepareFailure, YesVote, definite, reserve,
     split_prepare, step, unknown,
 };
+use super::deferred::DrivenRequest;
 use super::evaluate::refused;
 use super::{TxnCoordinator, replay};
 use crate::live_attempts::AttemptGuard;
@@ -95,12 +96,22 @@ impl TxnCoordinator {
     async fn attempts(
         &self,
         write: &Write,
-        prepare: Prepare,
+        mut prepare: Prepare,
         age: &mut TxnAge,
         guess: bool,
         deadline: Instant,
     ) -> Option<AttemptOutcome> {
-        let waits = prepare.participants.len() == 2;
+        let readers = self.take_readers(write, &mut prepare);
+        let request = DrivenRequest {
+            write,
+            readers: &readers,
+        };
+        if !readers.is_empty()
+            && let Err(failure) = Box::pin(self.probe_readers(request, &prepare, deadline)).await
+        {
+            return Some(AttemptOutcome::Failed(failure));
+        }
+        let waits = prepare.participants.len() <= 2;
         let mut requested = Prepare {
             guess,
             waits,
@@ -119,7 +130,10 @@ impl TxnCoordinator {
             {
                 return None;
             }
-            match self.settle_once(write, &mut requested, age, deadline).await {
+            match self
+                .settle_once(request, &mut requested, age, deadline)
+                .await
+            {
                 Some(AttemptOutcome::Failed(Failure::Conflict)) => {
                     replica.meters.conflicts.increment(1);
                     age.conflicts += 1;
@@ -175,12 +189,12 @@ impl TxnCoordinator {
 
     async fn settle_once(
         &self,
-        write: &Write,
+        request: DrivenRequest<'_>,
         prepare: &mut Prepare,
         age: &mut TxnAge,
         deadline: Instant,
     ) -> Option<AttemptOutcome> {
-        let term = self.parts.replica.group.leadership().term;
+        let (write, term) = (request.write, self.parts.replica.group.leadership().term);
         let live = match self.begin_attempt(term, deadline).await {
             Ok(live) => live,
             Err(failure) => return Some(AttemptOutcome::Failed(failure)),
@@ -212,7 +226,8 @@ impl TxnCoordinator {
                     self.abort_others(write, prepare, live.attempt);
                     return match no {
                         PrepareFailure::Problem(problem) => {
-                            Some(Box::pin(self.veto(write, prepare, problem, term, deadline)).await)
+                            let veto = self.veto(request, prepare, problem, term, deadline);
+                            Some(Box::pin(veto).await)
                         }
                         PrepareFailure::Failure(failure) => {
                             Some(AttemptOutcome::Failed(definite(failure)))
@@ -231,17 +246,16 @@ impl TxnCoordinator {
             "a driver must own its attempt until the decision (protocols.md §6)"
         );
         planted::at(planted::TXN_ALL_PREPARED);
-        Some(
-            self.decide(write, prepare, (parts, early_grant), (live, term), deadline)
-                .await,
-        )
+        let votes = (parts, early_grant);
+        let decided = self.decide(request, prepare, votes, (live, term), deadline);
+        Some(decided.await)
     }
 
     /// Reports a participant's problem, unless an earlier attempt of the request has committed. Only `apply` knows that,
     /// so this proposes a Settle that cannot commit: its only operation is empty, and has the problem.
     async fn veto(
         &self,
-        write: &Write,
+        request: DrivenRequest<'_>,
         prepare: &Prepare,
         problem: Problem,
         term: u64,
@@ -266,8 +280,8 @@ impl TxnCoordinator {
                 ..Part::default()
             }],
         });
-        let encoded = step(write, settle).encode_to_vec().into();
-        let (priority, home) = (prepare.priority, write.key.clone());
+        let encoded = step(request.write, settle).encode_to_vec().into();
+        let (priority, home) = (prepare.priority, request.write.key.clone());
         let step = Some(Step::Settle { priority, home });
         let keys = WriteKeys::Many(txn::ReadWriteSet::default());
         match self
@@ -275,10 +289,8 @@ impl TxnCoordinator {
             .await
         {
             Ok(ReplyBody::Txn(done)) if done.forgotten => {
-                match self.read_again(write, prepare, done, deadline).await {
-                    Ok(done) => AttemptOutcome::Answer(done),
-                    Err(failure) => AttemptOutcome::Lost(unknown(failure)),
-                }
+                self.rebuild_response(request, prepare, done, deadline)
+                    .await
             }
             Ok(_) => AttemptOutcome::Answer(refused(problem)),
             Err(failure) => AttemptOutcome::Failed(definite(failure)),
@@ -313,23 +325,23 @@ impl TxnCoordinator {
             Some(any) if planted::is(planted::PARTS_BY_OTHER_RULES) => any,
             _ => scope.routing(write.rules_version)?,
         };
-        let tree = prepare.txn.as_ref().zip(txn::share(prepare, group));
-        Ok(Prepare {
-            txn: tree.map(|(tree, vnodes)| txn::for_owner(tree, &vnodes, routing)),
-            ..txn::without_tree(prepare)
-        })
+        Ok(txn::for_participant(prepare, group, routing))
     }
 
     /// Decides and finishes an attempt that all other participants have prepared.
     async fn decide(
         &self,
-        write: &Write,
+        request: DrivenRequest<'_>,
         prepare: &Prepare,
-        (parts, early_grant): (Vec<Part>, Option<MarkedGrant>),
+        (mut parts, early_grant): (Vec<Part>, Option<MarkedGrant>),
         (live, term): (AttemptGuard, u64),
         deadline: Instant,
     ) -> AttemptOutcome {
-        let attempt = live.attempt;
+        let (write, attempt) = (request.write, live.attempt);
+        if !request.readers.is_empty() {
+            // A vote without results stands for the readers, so that no partial result is stored or returned.
+            parts.push(Part::default());
+        }
         let own = match self.part_of(write, prepare, self.this_group()) {
             Ok(own) => own,
             Err(failure) => {
@@ -350,7 +362,7 @@ impl TxnCoordinator {
         let answered = self.propose(encoded, keys, step, Some(term), early_grant, deadline);
         match answered.await {
             Ok(ReplyBody::Txn(done)) if done.problem.is_none() && !done.forgotten => {
-                self.finish(write, prepare, live.attempt, (done, &parts), deadline)
+                self.finish(request, prepare, live.attempt, (done, &parts), deadline)
                     .await
             }
             Err(failure) if is_unknown(&failure) => {
@@ -368,11 +380,7 @@ impl TxnCoordinator {
                     }
                     // Another attempt of the same request committed first.
                     Ok(ReplyBody::Txn(done)) => {
-                        let again = Box::pin(self.read_again(write, prepare, done, deadline));
-                        match again.await {
-                            Ok(done) => AttemptOutcome::Answer(done),
-                            Err(failure) => AttemptOutcome::Lost(unknown(failure)),
-                        }
+                        Box::pin(self.rebuild_response(request, prepare, done, deadline)).await
                     }
                     Ok(_) => AttemptOutcome::Lost(Failure::Internal(
                         "unexpected response to a commit decision".to_owned(),

@@ -80,6 +80,7 @@ pub enum FormatLevel {
     /// - Requests: idempotency records have an index on disk, and keep their age in moves and promotions. A group stores
     ///   its time, and deletes expired records in bounded steps. Nodes report their limit on these records.
     /// - History: the catalog stores the retention clock and its samples of revisions.
+    /// - Transactions: a group that only contributes small reads stays out of two-phase commit.
     Release0_6 = 14,
 }
 

@@ -16,6 +16,7 @@
 //! group tries all paths before it votes yes; see `trial`.
 
 mod compare;
+mod deferred;
 mod execute;
 mod import_acls;
 mod journal;
@@ -35,6 +36,7 @@ pub(super) mod znode;
 mod znode_keys;
 
 pub use compare::{fails, holds, survey};
+pub use deferred::{align_reads, small_reads, take_readers};
 pub(crate) use execute::answer_decided;
 pub use execute::{answer, first_problem, problems, would_write};
 pub(crate) use locks::Locks;
@@ -45,7 +47,7 @@ pub use read_blockers::{COPY_LOCK, LockMark, ReadBlocker, ReadBlockers};
 pub(crate) use results::stored_results;
 pub use results::{answers_from_votes, constant_answers, reads_aside};
 pub use series::revision_count;
-pub use share::{for_owner, share, without_tree};
+pub use share::{few_vnodes, for_participant, share, without_tree};
 pub(crate) use tree::{attaching, attaching_keys, key_outside, read_write_set_at, touches};
 pub use tree::{check, chosen, has_compares, path, read_write_set, vnodes};
 pub(crate) use trial::try_all_paths;

@@ -11,9 +11,11 @@ pub enum Mark {
     EarlyGrant,
     /// The reservation of a waiting write held back a Prepare.
     Reservation,
+    /// A transaction read a group after its commit.
+    DeferredRead,
 }
 
-static COUNTS: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
+static COUNTS: [AtomicU64; 3] = [const { AtomicU64::new(0) }; 3];
 
 impl Mark {
     /// Records a use of the path.

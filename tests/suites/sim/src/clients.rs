@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_api::shard::change::By;
 use caucus_api::shard::compare::Target;
-use caucus_api::shard::{Item, Record, Txn};
+use caucus_api::shard::{Item, RangeRead, Record, Span, Txn};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{TxnOp, TxnOpAnswer};
 use caucus_history::record::{ClientLog, RecordedResponse, TxnCompletion, elements};
@@ -232,9 +232,13 @@ impl Client {
     /// Executes and records a transaction. Returns its revision if it succeeded.
     async fn run(&mut self, compares: Vec<(String, Value)>, steps: Vec<Value>) -> Option<u64> {
         let txn = compares.iter().fold(TxnBuilder::new(), compare);
-        let txn = steps.iter().fold(txn, step).build();
+        let mut txn = steps.iter().fold(txn, step).build();
         let recorder = &self.scene.recorder;
         let name = recorder.name(&steps);
+        let written = steps.iter().find_map(|step| step[2].as_u64());
+        if let (None, Some(value)) = (&name, written) {
+            read_as_ranges(&mut txn, value);
+        }
         let begin = self
             .log
             .begin(recorder, compares, steps.clone(), name.clone());
@@ -300,9 +304,10 @@ fn answered(mut steps: Vec<Value>, answer: &Transacted) -> RecordedResponse {
         for (step, answer) in steps.iter_mut().zip(&answer.done.answers) {
             let mut changed = 0;
             if step[0] == "r" {
-                let record = first(answer.answer.as_ref());
+                let key = step[1].as_str().expect("a key").to_owned();
+                let record = record_of(&key, answer.answer.as_ref());
                 changed = record.map_or(0, |record| record.mod_revision);
-                step[2] = read_value(step[1].as_str().expect("a key"), record);
+                step[2] = read_value(&key, record);
             }
             mods.push(changed);
         }
@@ -336,11 +341,40 @@ fn idempotency_key(txn: &Txn, name: &str) -> IdempotencyKey {
     IdempotencyKey::new(&[b"sim", &home], name.as_bytes(), &[&txn.encode_to_vec()])
 }
 
-fn first(answer: Option<&TxnOpAnswer>) -> Option<&Record> {
-    match answer {
-        Some(TxnOpAnswer::Ranged(ranged)) => ranged.items.first()?.record.as_ref(),
-        _ => None,
+/// Turns the reads of some writing transactions into ranges with a limit, whose groups are read after the commit. A
+/// range starts at the key, and covers either that key alone or all groups. The written `value` selects the form.
+fn read_as_ranges(txn: &mut Txn, value: u64) {
+    for operation in &mut txn.then {
+        let Some(TxnOp::Range(read)) = &mut operation.operation else {
+            continue;
+        };
+        let start = read.span.as_ref().expect("a span").start.clone();
+        let end = match value % 4 {
+            0 => b"/p0".to_vec(),
+            1 | 2 => [&start[..], &[0u8][..]].concat(),
+            _ => return,
+        };
+        *read = RangeRead {
+            span: Some(Span {
+                start,
+                end: end.into(),
+                range: true,
+                ..Span::default()
+            }),
+            limit: 1,
+            uncounted: true,
+            ..RangeRead::default()
+        };
     }
+}
+
+/// Returns a key's record from a read that starts at that key.
+fn record_of<'a>(key: &str, answer: Option<&'a TxnOpAnswer>) -> Option<&'a Record> {
+    let Some(TxnOpAnswer::Ranged(ranged)) = answer else {
+        return None;
+    };
+    let item = ranged.items.first().filter(|it| it.key == key.as_bytes())?;
+    item.record.as_ref()
 }
 
 fn compare(txn: TxnBuilder, (key, value): &(String, Value)) -> TxnBuilder {

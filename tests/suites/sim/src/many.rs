@@ -23,9 +23,10 @@ const TICK: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The rare paths that a long run must reach, by their names in the summary.
-const RARE_PATHS: [&str; 9] = [
+const RARE_PATHS: [&str; 10] = [
     "early-grant",
     "reservation",
+    "deferred-read",
     "completed-colocation",
     "completed-split",
     "completed-merge",

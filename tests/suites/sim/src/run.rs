@@ -289,6 +289,7 @@ fn verdict(mut world: SimWorld, order: &RunOptions) -> SeedReport {
         ("completed-colocation", colocated),
         ("early-grant", Mark::EarlyGrant.count()),
         ("reservation", Mark::Reservation.count()),
+        ("deferred-read", Mark::DeferredRead.count()),
     ];
     world
         .faults
