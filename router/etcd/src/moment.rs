@@ -79,14 +79,16 @@ impl EtcdServices {
                 Ok(result) => return Ok(result),
                 Err(status) => status,
             };
-            if moment.at == 0 && is_compacted(&status) {
+            // The fallback comes first, because it needs no quorum, and a restart needs the oracle.
+            if std::mem::take(&mut may_fall_back)
+                && let Some(older) = Box::pin(self.older(spans, moment, deadlines.next())).await
+            {
+                moment = older;
+            } else if moment.at == 0 && is_compacted(&status) {
                 return Box::pin(self.restart_read(deadlines, read)).await;
-            }
-            if !std::mem::take(&mut may_fall_back) {
+            } else {
                 return Err(status);
             }
-            let older = Box::pin(self.older(spans, moment, deadlines.next()));
-            moment = older.await.ok_or(status)?;
         }
     }
 
