@@ -1,5 +1,6 @@
 //! The node reports that this replica received as leader. They are kept only in memory, so a new leader starts empty.
 
+mod read_errors;
 mod repairs;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,7 @@ use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId, Vnode};
 use caucus_sync::Mutex;
 use tokio::sync::Notify;
 
+use self::read_errors::UnreadableReplicas;
 use crate::catalog::Catalog;
 use crate::liveness::{self, NodeLiveness, NodeState, ReportedLeader};
 use crate::parts::{PlacementClock, PlacementParts};
@@ -44,6 +46,7 @@ pub(crate) struct Reports {
     current: Mutex<Option<(u64, NodeLiveness, LoadTracker)>>,
     /// The latest self-description of each node in the catalog.
     about: Mutex<BTreeMap<NodeId, NodeStatus>>,
+    unreadable: Mutex<UnreadableReplicas>,
     /// The last evaluation of the health model, and its time.
     summary: Mutex<Option<(Duration, HealthSummary)>>,
     revived: Notify,
@@ -60,6 +63,7 @@ impl Reports {
             leader_zone: parts.leader_zone.clone(),
             current: Mutex::new(None),
             about: Mutex::default(),
+            unreadable: Mutex::default(),
             summary: Mutex::default(),
             revived: Notify::new(),
         }
@@ -270,9 +274,11 @@ impl Reports {
         health.without_quorum = planner::unready_groups(catalog, &health.live());
         let was_stalled = |id: &NodeId| known.get(id).is_some_and(|about| about.was_stalled);
         health.can_lead = able.into_iter().filter(|id| !was_stalled(id)).collect();
+        health.leaders = liveness.leaders().map(|(id, it)| (id, it.node)).collect();
+        let mut unreadable = self.unreadable.lock().expect("the mutex is not poisoned");
+        unreadable.assess(catalog, &known, now, &mut health);
         let (zone, able) = (&self.leader_zone, &health.can_lead);
         health.preferred_leaders = planner::preferred_nodes(catalog, zone, able, &known);
-        health.leaders = liveness.leaders().map(|(id, it)| (id, it.node)).collect();
         if let Some(map) = self.view.map() {
             work.add_load(&mut health, (catalog, &map), self.limits, now);
         }

@@ -82,6 +82,7 @@ fn of_decision(decision: &Decision) -> Option<WorkItem> {
         | Policy::Balance
         | Policy::Colocation
         | Policy::Splits
+        | Policy::UnreadableLeader
         | Policy::OracleZone
         | Policy::LeaderZone
         | Policy::Leaders => return None,

@@ -36,7 +36,9 @@ fn is_forecast(policy: Policy, scales_groups: bool) -> bool {
         // These depend on future requests.
         Policy::Operator | Policy::Colocation | Policy::Splits => false,
         // These move no data.
-        Policy::OracleZone | Policy::LeaderZone | Policy::Leaders => false,
+        Policy::UnreadableLeader | Policy::OracleZone | Policy::LeaderZone | Policy::Leaders => {
+            false
+        }
     }
 }
 

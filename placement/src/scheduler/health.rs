@@ -60,6 +60,8 @@ pub(crate) struct Health {
     pub(crate) preferred_leaders: BTreeSet<NodeId>,
     /// The nodes that can take more leaderships.
     pub(crate) can_lead: BTreeSet<NodeId>,
+    /// The data groups whose leader has a lasting read error, each with that leader's node and the node of a healthy voter.
+    pub(crate) unreadable_leaders: Vec<(GroupId, NodeId, NodeId)>,
     /// The node that leads each data group.
     pub(crate) leaders: BTreeMap<GroupId, NodeId>,
 }

@@ -34,6 +34,8 @@ pub(crate) enum Policy {
     Colocation,
     /// Splits hot or large directories, and merges cold ones.
     Splits,
+    /// Moves a leadership away from a replica with a lasting read error.
+    UnreadableLeader,
     /// Moves the oracle to the preferred zone.
     OracleZone,
     /// Moves the leaders of data groups to the preferred zone.
@@ -146,7 +148,9 @@ impl Policy {
             GroupUnready,
         ];
         let (stopped_by, waits_for, delay_s, cooldown_s): (_, &[Condition], _, _) = match self {
-            Policy::Operator | Policy::Repair | Policy::Shrink => (Nothing, &[], 0, 0),
+            Policy::Operator | Policy::Repair | Policy::Shrink | Policy::UnreadableLeader => {
+                (Nothing, &[], 0, 0)
+            }
             // Nodes that join together get their groups together.
             Policy::AddGroups => (PauseOrSetting, SCALING, 60, 0),
             // A removed node is often replaced.

@@ -154,7 +154,8 @@ fn of_leaders(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
         delay_key: Some(0),
     };
     let oracle = health.oracle.map(|node| (GroupId::PLACEMENT, node));
-    let mut all = Vec::new();
+    let unreadable = health.unreadable_leaders.iter();
+    let mut all = Vec::from_iter(unreadable.map(|it| transfer(Policy::UnreadableLeader, *it)));
     for (policy, leaders) in [
         (Policy::OracleZone, &oracle.into_iter().collect()),
         (Policy::LeaderZone, leaders),

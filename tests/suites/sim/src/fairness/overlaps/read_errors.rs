@@ -136,8 +136,11 @@ fn an_unreadable_replica_is_rebuilt_until_the_limit() -> OverlapResult {
 }
 
 #[test]
-fn an_unreadable_replica_stays_without_auto_rebuild() -> OverlapResult {
+fn an_unreadable_replica_stays_without_auto_rebuild_but_stops_leading() -> OverlapResult {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    assert!(!UnreadableCase::start(false)?.fail_replica()?);
+    let mut case = UnreadableCase::start(false)?;
+    assert!(!case.fail_replica()?);
+    let leader = case.run.world.leaders.newest(case.group.0);
+    assert!(leader.is_some_and(|(_, host)| host != case.victim));
     Ok(())
 }
