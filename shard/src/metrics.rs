@@ -33,6 +33,8 @@ caucus_metrics::table! {
     TXNS = describe_counter "caucus_shard_transactions_total" in Count by "result";
     /// Latency of committed cross-group transactions
     TXN_SECONDS = describe_histogram "caucus_shard_transaction_seconds" in Seconds;
+    /// Small reads after the commit of a cross-group transaction, by result
+    DEFERRED_READS = describe_counter "caucus_shard_deferred_reads_total" in Count by "result";
     /// History records removed by compaction
     COMPACTED = describe_counter "caucus_shard_compacted_records_total" in Count;
     /// Routers and moves whose pins delay the removal of compacted history on this node
@@ -98,6 +100,9 @@ pub(crate) struct Meters {
     pub(crate) committed: Counter,
     pub(crate) aborted: Counter,
     pub(crate) conflicts: Counter,
+    pub(crate) deferred_completed: Counter,
+    pub(crate) deferred_failed: Counter,
+    pub(crate) deferred_forgotten: Counter,
     pub(crate) recovered: Counter,
     pub(crate) compacted: Counter,
     pub(crate) watch_past: Counter,
@@ -140,6 +145,9 @@ impl Meters {
             committed: metrics::counter!(TXNS, "result" => "committed"),
             aborted: metrics::counter!(TXNS, "result" => "aborted"),
             conflicts: metrics::counter!(TXNS, "result" => "conflict"),
+            deferred_completed: metrics::counter!(DEFERRED_READS, "result" => "completed"),
+            deferred_failed: metrics::counter!(DEFERRED_READS, "result" => "failed"),
+            deferred_forgotten: metrics::counter!(DEFERRED_READS, "result" => "forgotten"),
             recovered: metrics::counter!(RECOVERED),
             compacted: metrics::counter!(COMPACTED),
             watch_past: metrics::counter!(WATCH_PAST),

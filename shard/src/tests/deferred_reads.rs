@@ -1,17 +1,18 @@
 //! Tests of transactions in which group 2 only contributes a small read to the response.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_api::shard::range_read::{Order, Target};
 use caucus_api::shard::{Compact, RangeRead, Remove, Request, Span, Txn, Write};
 use caucus_api::txn::below;
-use caucus_api::{Failure, RequestBody, TxnOp};
-use caucus_ring::FormatLevel;
+use caucus_api::{Failure, RequestBody, TxnOp, WriteAction};
+use caucus_ring::{FormatLevel, GroupId, Vnode, VnodeMove, VnodeSet};
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use prost::Message;
 
-use super::support::{TestShardCluster, failure, outcome, without_oracle_timeout};
+use super::support::{TestShardCluster, failure, outcome, until, without_oracle_timeout};
 use super::transactions::{done, operation, place, text, values, version_is};
 
 /// Starts a cluster in which group 2 holds the oldest key of the prefix.
@@ -185,5 +186,70 @@ async fn a_failed_read_never_yields_a_partial_result() {
     assert!(last.forgotten && last.answers.is_empty(), "{last:?}");
     assert_eq!(last.path, [true]);
     cluster.wait_for_transactions().await;
+    cluster.end().await;
+}
+
+/// Moves the vnode of a key from group 2 to group 1, and returns a request with the resulting shares.
+async fn move_to_coordinator(cluster: &TestShardCluster, key: &Bytes, request: Request) -> Request {
+    let map = cluster.map();
+    let moved = map.locate(key).0;
+    let pending = VnodeMove {
+        from: GroupId(2),
+        to: GroupId(1),
+        vnodes: VnodeSet::from_iter([moved]).into(),
+        is_flipped: false,
+    };
+    let mut content = map.content().clone();
+    content.pending.moves = BTreeMap::from([(1, pending)]);
+    cluster.publish_map(content);
+    let target = cluster.nodes[&1].shard.published(1);
+    until("the move", || target.view().taken == 1).await;
+
+    let Some(RequestBody::Write(encoded)) = request.body else {
+        panic!("the request must be a write");
+    };
+    let mut write = Write::decode(encoded).unwrap();
+    let Some(WriteAction::Prepare(prepare)) = &mut write.action else {
+        panic!("the request must be a cross-group transaction");
+    };
+    let owner = |vnode: Vnode| match vnode == moved {
+        true => 1,
+        false => map.owner(vnode).0,
+    };
+    for participant in &mut prepare.participants {
+        let all = map.ring().iter();
+        let share: VnodeSet = all.filter(|it| owner(*it) == participant.group).collect();
+        participant.vnodes = share.to_packed().into();
+    }
+    cluster.request(RequestBody::Write(write.encode_to_vec().into()))
+}
+
+#[tokio::test]
+async fn a_move_between_the_commit_and_the_read_hides_no_key() {
+    let cluster = start(FormatLevel::Release0_6).await;
+    let is_read = |body: &RequestBody| matches!(body, RequestBody::Evaluate(it) if it.answers);
+    let request = lock_request(&cluster);
+    let reads = Arc::new(AtomicU64::new(0));
+    let counted = reads.clone();
+    cluster.reach.gate(move |_, body| {
+        counted.fetch_add(u64::from(is_read(body)), Ordering::Relaxed);
+        !is_read(body)
+    });
+    let mut first = cluster.send(1, request.clone());
+    until("the deferred read", || reads.load(Ordering::Relaxed) > 0).await;
+    cluster.reach.open();
+    let holder = cluster.key(2, 0);
+    let rerouted = move_to_coordinator(&cluster, &holder, request.clone()).await;
+    outcome(cluster.call(cluster.put(&holder, "later")).await);
+    assert!(first.is_open());
+
+    // The former owner refuses to respond without the moved keys.
+    let stale = failure(cluster.call(request).await);
+    assert!(matches!(stale, Failure::Moved { .. }), "{stale:?}");
+
+    // The new owner shows them as of the commit.
+    let again = done(cluster.call(rerouted).await);
+    assert_eq!(again.path, [true]);
+    assert_eq!(values(&again), [[Bytes::from("holder")]]);
     cluster.end().await;
 }

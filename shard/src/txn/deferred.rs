@@ -82,13 +82,20 @@ impl TxnCoordinator {
             path: vec![true],
             ..Evaluate::default()
         };
-        let without_results = || AttemptOutcome::Answer(forgotten(revision, path.to_vec()));
+        let meters = &self.parts.replica.meters;
+        let without_results = || {
+            meters.deferred_forgotten.increment(1);
+            AttemptOutcome::Answer(forgotten(revision, path.to_vec()))
+        };
         let bodies = self.call_all(request.write, request.readers, &read, deadline);
         let bodies = match bodies.await {
             Ok(bodies) => bodies,
             Err(Failure::Compacted { .. }) => return Err(without_results()),
             // The router's retry finds the outcome, and reads from the current owners of the keys.
-            Err(failure) => return Err(AttemptOutcome::Lost(unknown(failure))),
+            Err(failure) => {
+                meters.deferred_failed.increment(1);
+                return Err(AttemptOutcome::Lost(unknown(failure)));
+            }
         };
         let parts = bodies.into_iter().map(|body| match body {
             ReplyBody::Txn(done) if done.problem.is_none() && !done.forgotten => {
@@ -97,7 +104,9 @@ impl TxnCoordinator {
             _ => None,
         });
         let parts: Option<Vec<Vec<Answer>>> = parts.collect();
-        parts.ok_or_else(without_results)
+        let parts = parts.ok_or_else(without_results)?;
+        meters.deferred_completed.increment(1);
+        Ok(parts)
     }
 
     /// Rebuilds the response of a committed request from all its groups, including the readers.
