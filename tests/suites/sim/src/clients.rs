@@ -236,7 +236,9 @@ impl Client {
         let recorder = &self.scene.recorder;
         let name = recorder.name(&steps);
         let written = steps.iter().find_map(|step| step[2].as_u64());
-        if let (None, Some(value)) = (&name, written) {
+        if self.scene.plan.has_range_reads
+            && let (None, Some(value)) = (&name, written)
+        {
             read_as_ranges(&mut txn, value);
         }
         let begin = self

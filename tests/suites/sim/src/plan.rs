@@ -14,6 +14,8 @@ const MOVES: u64 = 7_340_033;
 const EXTENDED: u64 = 10_485_767;
 /// The multiples of this number have crowds. No regression seed with an extended plan is among them.
 const CROWD_SEEDS: u64 = 8;
+/// One seed in this many has range reads. No regression seed with an extended plan is among them.
+const RANGE_READ_SEEDS: u64 = 3;
 
 /// All parameters that a seed determines before the run. Times are in ms.
 #[derive(Debug, Clone)]
@@ -51,6 +53,8 @@ pub(crate) struct SimPlan {
     pub(crate) has_quiet: bool,
     /// Whether the workloads use awkward names instead of numbers.
     pub(crate) has_awkward_names: bool,
+    /// Whether some writing transactions read ranges, whose groups are read after the commit.
+    pub(crate) has_range_reads: bool,
     /// The fault kinds of this run.
     pub(crate) kinds: Vec<SimFaultKind>,
     /// The maximum duration of a fault.
@@ -100,6 +104,7 @@ impl SimPlan {
             has_odd: false,
             has_quiet: false,
             has_awkward_names: false,
+            has_range_reads: false,
             kinds,
             fault_max: random.u64(1_000..20_000),
             gap_max: random.u64(500..15_000),
@@ -145,6 +150,7 @@ impl SimPlan {
         let mut random = fastrand::Rng::with_seed(self.seed ^ EXTENDED);
         self.tuning = Tuning::draw(&mut random);
         self.has_awkward_names = true;
+        self.has_range_reads = self.seed % RANGE_READ_SEEDS == RANGE_READ_SEEDS - 1;
         let drawn = SimFaultKind::EXTENDED.into_iter();
         let drawn = drawn.filter(|(_, one_in)| random.u8(0..*one_in) == 0);
         let plan = drawn.fold(self, |plan, (kind, _)| plan.with(kind));
@@ -288,7 +294,9 @@ mod tests {
     #[test]
     fn extended_regression_seeds_draw_no_later_fault() {
         for seed in [5002, 5020, 5035, 30046, 30301, 30327] {
-            let kinds = SimPlan::basic(seed, 1000).extended().kinds;
+            let plan = SimPlan::basic(seed, 1000).extended();
+            assert!(!plan.has_range_reads, "{seed}");
+            let kinds = plan.kinds;
             assert!(!kinds.contains(&SimFaultKind::FailedWrite), "{seed}");
             assert!(!kinds.contains(&SimFaultKind::Crowd), "{seed}");
         }
@@ -311,6 +319,7 @@ mod tests {
             let with = plans.iter().filter(|p| p.kinds.contains(&kind)).count();
             assert!(with >= 200, "{} in {with} of 4000", kind.name());
         }
+        assert!(plans.iter().filter(|p| p.has_range_reads).count() > 1000);
         let tunings = plans.iter().map(|plan| format!("{:?}", plan.tuning));
         assert!(std::collections::BTreeSet::from_iter(tunings).len() > 1000);
     }
