@@ -4,8 +4,9 @@ use crate::support;
 
 use std::time::Duration;
 
+use caucus_api::Failure;
 use caucus_ring::Revision;
-use caucus_router::Listing;
+use caucus_router::{Listing, ReadAhead};
 use serde_json::Value;
 use support::FrontendServer;
 use support::client::Client;
@@ -128,7 +129,6 @@ async fn a_delimiter_groups_keys_across_all_groups() {
 
 #[tokio::test]
 async fn a_listing_retries_transient_group_failures() {
-    use caucus_api::Failure;
     let (server, mut client, keys) = filled().await;
     server.groups.fail([
         Some(Failure::NotLeader { leader: None }),
@@ -137,6 +137,83 @@ async fn a_listing_retries_transient_group_failures() {
     ]);
     let page = client.get("/v1/kv").await.json();
     assert_eq!(keys_of(&page), keys);
+}
+
+/// With this many groups, a share is about a quarter of a page.
+const MANY_GROUPS: u32 = 8;
+
+/// Starts a server with 40 small directories, and with one large directory in the middle of them. Returns the sorted
+/// keys, and a listing for each kind of refill: without a revision, at a revision, and with buffers between pages.
+async fn skewed() -> (FrontendServer, Vec<String>, [Listing; 3]) {
+    let server = FrontendServer::with_groups(MANY_GROUPS).await;
+    let mut client = server.client().await;
+    let mut keys = Vec::from_iter((0..40).map(|n| format!("/dir{n:02}/sub/key")));
+    keys.extend((0..60).map(|n| format!("/dir20/sub/key{n:02}")));
+    for key in &keys {
+        assert_eq!(client.put(&format!("/v1/kv/{key}"), key).await.status, 201);
+    }
+    keys.sort();
+    let current = Listing {
+        count: true,
+        ..Listing::default()
+    };
+    let snapshot = Listing {
+        revision: Some(Revision(keys.len() as u64)),
+        ..current.clone()
+    };
+    let buffered = Listing {
+        count: false,
+        read_ahead: Some(ReadAhead::default()),
+        ..snapshot.clone()
+    };
+    (server, keys, [current, snapshot, buffered])
+}
+
+/// Reads all pages, and checks the keys, the count and the continuation of each. Only refills can complete a page that
+/// includes the large directory.
+async fn check_pages(server: &FrontendServer, keys: &[String], mut listing: Listing) {
+    let mut remaining = keys.len();
+    for expected in keys.chunks(listing.limit) {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        let page = server.router.list(&listing, Revision(0), deadline).await;
+        let page = page.unwrap();
+        let found = Vec::from_iter(page.items.iter().map(|item| &item.key[..]));
+        let expected = Vec::from_iter(expected.iter().map(String::as_bytes));
+        assert_eq!(found, expected, "{listing:?}");
+        if listing.count {
+            assert_eq!(page.count, remaining as u64, "{listing:?}");
+        }
+        let records = page.items.iter().filter_map(|item| item.record.as_ref());
+        let newest = records.map(|record| record.mod_revision).max().unwrap();
+        assert!(page.revision >= Revision(newest), "{listing:?}");
+        remaining -= expected.len();
+        assert_eq!(page.next.is_some(), remaining > 0, "{listing:?}");
+        listing.start = page.next.unwrap_or_default();
+    }
+}
+
+#[tokio::test]
+async fn refills_complete_the_pages_of_skewed_groups() {
+    let (server, keys, listings) = skewed().await;
+    for limit in [1, 2, 7, 50, 99, 100, 101] {
+        for mut listing in listings.clone() {
+            listing.limit = limit;
+            check_pages(&server, &keys, listing).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_failed_refill_neither_loses_nor_repeats_a_key() {
+    let (server, keys, listings) = skewed().await;
+    for mut listing in listings {
+        listing.limit = 50;
+        // Each group returns its share, and then the first refill fails.
+        let failure = Failure::Moved { epoch: 1 };
+        server.groups.fail_after(MANY_GROUPS as usize, failure);
+        check_pages(&server, &keys, listing).await;
+        assert_eq!(server.groups.pending_failures(), 0);
+    }
 }
 
 /// A fresh router has no observed revision to rely on. The groups' revisions differ, and a group without writes is at

@@ -32,6 +32,8 @@ struct State {
     done: HashMap<(u64, u64), Outcome>,
     /// The scripted failures of the next requests. `None` means no response.
     script: VecDeque<Option<Failure>>,
+    /// The number of requests that succeed before the script starts.
+    script_delay: usize,
     /// The reply handles of requests that never get a response.
     silenced: Vec<ReplyTo>,
     ids: Vec<RequestId>,
@@ -52,6 +54,18 @@ impl MemoryGroups {
     /// Makes the next requests fail, one per item. `None` means no response.
     pub fn fail(&self, failures: impl IntoIterator<Item = Option<Failure>>) {
         self.state.lock().unwrap().script.extend(failures);
+    }
+
+    /// Makes one request fail after this number of successful ones.
+    pub fn fail_after(&self, requests: usize, failure: Failure) {
+        let mut state = self.state.lock().unwrap();
+        state.script_delay = requests;
+        state.script.push_back(Some(failure));
+    }
+
+    /// Returns the number of scripted failures that no request has reached.
+    pub fn pending_failures(&self) -> usize {
+        self.state.lock().unwrap().script.len()
     }
 
     /// Makes all later transactions commit with this path and without results.
@@ -164,13 +178,14 @@ impl MemoryGroups {
             if !vnodes.contains(self.map.vnode(key)) {
                 continue;
             }
+            listed.count += u64::from(list.count);
             let item = fold(list, key, record);
             if listed.items.last().is_some_and(|last| last.key == item.key) {
                 continue;
             }
             if listed.items.len() >= list.limit as usize || bytes > list.bytes_max as usize {
                 listed.more = true;
-                break;
+                continue;
             }
             bytes += key.len() + record.value.len();
             listed.items.push(item);
@@ -335,7 +350,13 @@ impl Groups for MemoryGroups {
             let id = Write::decode(write.clone()).unwrap().id.expect("an id");
             state.ids.push(id);
         }
-        let body = match state.script.pop_front() {
+        let scripted = if state.script_delay > 0 {
+            state.script_delay -= 1;
+            None
+        } else {
+            state.script.pop_front()
+        };
+        let body = match scripted {
             None => self.answer(&mut state, &request),
             Some(Some(failure)) => {
                 if failure.is_unknown() {

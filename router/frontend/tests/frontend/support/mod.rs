@@ -43,6 +43,10 @@ pub struct FrontendServer {
 
 /// Returns a map with groups `1..=GROUPS` on one node and vnodes assigned round-robin.
 pub fn map(epoch: u64) -> Arc<ClusterMap> {
+    map_with_groups(epoch, GROUPS)
+}
+
+fn map_with_groups(epoch: u64, groups: u32) -> Arc<ClusterMap> {
     let group = |id: u32| Group {
         id: GroupId(id),
         state: GroupState::Active,
@@ -65,12 +69,12 @@ pub fn map(epoch: u64) -> Arc<ClusterMap> {
             zone: "a".to_owned(),
             roles: Roles::ALL,
         }],
-        groups: (1..=GROUPS).map(group).collect(),
+        groups: (1..=groups).map(group).collect(),
         placement: Group {
             replicas: Vec::new(),
             ..group(0)
         },
-        owners: (0..VNODES).map(|v| GroupId(1 + v % GROUPS)).collect(),
+        owners: (0..VNODES).map(|v| GroupId(1 + v % groups)).collect(),
         pending: Default::default(),
     };
     Arc::new(ClusterMap::new(content).unwrap())
@@ -107,14 +111,28 @@ pub async fn listen(
 impl FrontendServer {
     /// Starts a server with a cluster map and healthy groups.
     pub async fn open() -> FrontendServer {
-        let server =
-            FrontendServer::without_map(RouterOptions::default(), HttpOptions::default()).await;
-        server.maps.publish(map(1));
+        FrontendServer::with_groups(GROUPS).await
+    }
+
+    /// Like [`open`](Self::open), with another number of groups.
+    pub async fn with_groups(groups: u32) -> FrontendServer {
+        let map = map_with_groups(1, groups);
+        let (options, http) = (RouterOptions::default(), HttpOptions::default());
+        let server = FrontendServer::serve(map.clone(), options, http).await;
+        server.maps.publish(map);
         server
     }
 
     pub async fn without_map(options: RouterOptions, http: HttpOptions) -> FrontendServer {
-        let groups = Arc::new(MemoryGroups::new(map(1)));
+        FrontendServer::serve(map(1), options, http).await
+    }
+
+    async fn serve(
+        map: Arc<ClusterMap>,
+        options: RouterOptions,
+        http: HttpOptions,
+    ) -> FrontendServer {
+        let groups = Arc::new(MemoryGroups::new(map));
         let maps = Maps::default();
         let router = router(options, &groups, &maps);
         let frontend = Frontend::new(router.clone(), AuthCache::without_users(), None);
