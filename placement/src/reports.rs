@@ -298,7 +298,7 @@ impl Reports {
         let (_, work) = self.of(&mut current, term, now);
         work.progress
             .record(catalog, health, decisions, self.limits, now);
-        work.record(catalog, decisions);
+        work.record(catalog, health, decisions);
     }
 
     /// Returns a vnode's most requested directory, as reported to the leader of `term`.

@@ -184,8 +184,8 @@ impl LoadTracker {
     }
 
     /// Records a round of the scheduler, and replaces the transfers that wait for the nodes' next reports.
-    pub(crate) fn record(&mut self, catalog: &Catalog, decisions: &[Decision]) {
-        self.timers.record(catalog, decisions);
+    pub(crate) fn record(&mut self, catalog: &Catalog, health: &Health, decisions: &[Decision]) {
+        self.timers.record(catalog, health, decisions);
         self.transfers.clear();
         for Decision { proposal, hold, .. } in decisions {
             if let (&Action::Transfer { group, from, to }, None) = (&proposal.action, hold)

@@ -33,7 +33,7 @@ pub use initial::{GROUPS_PER_NODE_DEFAULT, PlanningError, initial, more_groups};
 pub use leader_zone::{preferred_nodes, zone_transfers};
 pub use leads::lead;
 pub use readiness::{receiving_groups, unready_groups};
-pub use rebalance::{balance, balance_automatically, empty_groups, is_uneven};
+pub use rebalance::{balance, balance_automatically, balance_without, empty_groups, is_uneven};
 pub use scaling::{GroupTarget, group_target, scale_groups};
 pub use split_points::{CROSSING_MAX, DirectoryLoad, SplitVerdict, WeightedKey, choose_split};
 pub use weights::{GROUP_COST_MIN, VnodeLoad, WRITE_COST, Weights, group_weights};

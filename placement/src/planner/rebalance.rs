@@ -116,8 +116,31 @@ impl GroupShares {
 /// Returns the moves that bring each group within 5% of the mean. The moves are as few as needed, and no vnode moves
 /// twice. The result is empty if the groups are balanced.
 pub fn balance(catalog: &Catalog, weights: &Weights) -> Vec<PlannedMove> {
+    moves_of(GroupShares::of(catalog, weights))
+}
+
+/// Like [`balance`], among the groups that are not `blocked`. The queued vnodes stay. The result is empty unless those groups
+/// are [uneven](is_uneven).
+pub fn balance_without(
+    catalog: &Catalog,
+    weights: &Weights,
+    blocked: &BTreeSet<GroupId>,
+) -> Vec<PlannedMove> {
+    let mut weights = weights.clone();
+    for planned in catalog.pending().planned {
+        weights.colocated.union_with(&planned.vnodes);
+    }
+    let shares = GroupShares::of(catalog, &weights).and_then(|mut shares| {
+        shares.stay.retain(|group, _| !blocked.contains(group));
+        let total: u64 = shares.stay.values().map(|share| share.sum).sum();
+        shares.mean = total.checked_div(shares.stay.len() as u64)?;
+        shares.is_off(UNEVEN).then_some(shares)
+    });
+    moves_of(shares)
+}
+
+fn moves_of(mut shares: Option<GroupShares>) -> Vec<PlannedMove> {
     let mut moves = BTreeMap::<(GroupId, GroupId), VnodeSet>::new();
-    let mut shares = GroupShares::of(catalog, weights);
     while let Some((from, to, vnode)) = shares.as_mut().and_then(GroupShares::even_out) {
         moves.entry((from, to)).or_default().insert(vnode);
     }

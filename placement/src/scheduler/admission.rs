@@ -191,6 +191,7 @@ impl<'a> Constraints<'a> {
         // A replica move can free the space that the plan waits for.
         if let Some(plan) = self.catalog.applied_plan()
             && !(proposal.policy == Policy::Replicas && self.waits_for_space(&plan.remaining))
+            && !(proposal.policy == Policy::Colocation && self.waits_for_quorum(&plan.remaining))
         {
             return Some(Hold::AppliedPlan(plan.id));
         }
@@ -202,6 +203,13 @@ impl<'a> Constraints<'a> {
         let moves_placed =
             matches!(command, Command::BeginMove(it) if !it.vnodes.intersection(placed).is_empty());
         (moves_placed || proposal.policy == Policy::Balance).then_some(Hold::ManualPlacement)
+    }
+
+    /// Whether a plan has only vnode moves left, and all of them wait for a group without a quorum.
+    fn waits_for_quorum(&self, steps: &PlanSteps) -> bool {
+        let blocked = self.health.blocked_groups(&self.pending);
+        let is_blocked = |it: &PlannedMove| blocked.contains(&it.from) || blocked.contains(&it.to);
+        *steps == PlanSteps::of_moves(steps.moves.clone()) && steps.moves.iter().all(is_blocked)
     }
 
     /// Whether a plan has only vnode moves left, and none of their next batches fits on its destination.
@@ -314,7 +322,7 @@ impl<'a> Constraints<'a> {
         match condition {
             Condition::ReplicaChange => self.health.running_changes(pending) > 0,
             Condition::Move => self.health.running_moves(pending) > 0,
-            Condition::Plan => !pending.planned.is_empty(),
+            Condition::Plan => self.health.has_startable_plan(pending),
             Condition::RuleChange => pending.rules.change.is_some(),
             Condition::GroupStart => groups.any(|group| group.state != GroupState::Active),
             Condition::GroupRemoval => !pending.emptying.is_empty(),

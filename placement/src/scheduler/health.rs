@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use caucus_ring::{GroupId, NodeId, PendingChanges, ReplicaId};
+use caucus_ring::{GroupId, NodeId, PendingChanges, ReplicaId, VnodeMove};
 
 use super::{NodeImpairment, Proposal, Timers};
 use crate::planner::Weights;
@@ -80,12 +80,33 @@ impl Health {
             .count()
     }
 
-    /// Counts the moves whose source and destination both have a quorum.
+    /// Whether a move waits for a group without a quorum. The leader cannot see that a move needs a lease or a transaction
+    /// of such a group, and infers that from the move's duration.
+    pub(super) fn is_stuck(&self, known: &VnodeMove) -> bool {
+        let lost = &self.without_quorum;
+        lost.contains(&known.from)
+            || lost.contains(&known.to)
+            || (!lost.is_empty() && self.timers.is_overdue(known, self.moved_bytes(known)))
+    }
+
+    /// Counts the moves that are not stuck.
     pub(super) fn running_moves(&self, pending: &PendingChanges) -> usize {
-        let has_quorum = |group: GroupId| !self.without_quorum.contains(&group);
         let moves = pending.moves.values();
-        moves
-            .filter(|it| has_quorum(it.from) && has_quorum(it.to))
-            .count()
+        moves.filter(|it| !self.is_stuck(it)).count()
+    }
+
+    /// Returns the groups that can start no move during the outage: those without a quorum, and those of stuck moves.
+    pub(super) fn blocked_groups(&self, pending: &PendingChanges) -> BTreeSet<GroupId> {
+        let stuck = pending.moves.values().filter(|it| self.is_stuck(it));
+        let mut blocked = self.without_quorum.clone();
+        blocked.extend(stuck.flat_map(|it| [it.from, it.to]));
+        blocked
+    }
+
+    /// Whether the queue has a planned move that involves no blocked group.
+    pub(super) fn has_startable_plan(&self, pending: &PendingChanges) -> bool {
+        let blocked = self.blocked_groups(pending);
+        let mut planned = pending.planned.iter();
+        planned.any(|it| !blocked.contains(&it.from) && !blocked.contains(&it.to))
     }
 }

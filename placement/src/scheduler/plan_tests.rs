@@ -218,7 +218,7 @@ fn an_emptied_group_stays_empty_for_an_hour() {
     run(&mut catalog, true);
     assert!(!catalog.owners().contains(&GroupId(3)));
     let mut timers = Timers::default();
-    timers.record(&catalog, &[]);
+    timers.record(&catalog, &Health::default(), &[]);
     timers.now = Duration::from_secs(3599);
     assert_eq!(timers.expired(&catalog), None);
     timers.now = Duration::from_secs(3600);
@@ -271,7 +271,7 @@ fn manual_replica_moves_stay_for_an_hour_but_yield_to_a_drain() {
     }
     let after_an_hour = |catalog: &Catalog| {
         let mut timers = Timers::default();
-        timers.record(catalog, &[]);
+        timers.record(catalog, &Health::default(), &[]);
         timers.now = Duration::from_secs(3600);
         timers.expired(catalog)
     };

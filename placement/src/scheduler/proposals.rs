@@ -109,6 +109,10 @@ fn of_vnodes(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
     let needs_share = |group: GroupId| is_new(group) || is_queued(group);
     let mut moves = planner::balance_automatically(catalog, weights, needs_share);
     let fills = moves.iter().any(|planned| is_new(planned.to));
+    if !fills && !health.without_quorum.is_empty() {
+        all.extend(of_balance_during_outage(catalog, health));
+        return all;
+    }
     if !fills && manual.is_some() {
         // Admission holds this proposal back, and explains the reason.
         moves = planner::balance(catalog, weights);
@@ -128,6 +132,25 @@ fn of_vnodes(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
         )
     });
     all
+}
+
+/// Balances the groups that can move vnodes. The new plan keeps the queued moves, which all wait for a lost group.
+fn of_balance_during_outage(catalog: &Catalog, health: &Health) -> Option<Proposal> {
+    let pending = catalog.pending();
+    if health.has_startable_plan(&pending) {
+        return None;
+    }
+    let blocked = health.blocked_groups(&pending);
+    let mut moves = planner::balance_without(catalog, &health.weights, &blocked);
+    if moves.is_empty() {
+        return None;
+    }
+    moves.extend(pending.planned);
+    let (epoch, what) = (catalog.epoch(), "vnodes of overloaded groups".to_owned());
+    Some(Proposal {
+        delay_key: Some(health.steady_since.as_secs()),
+        ..Proposal::new(Policy::Balance, what, Command::Plan(Plan { epoch, moves }))
+    })
 }
 
 fn of_leaders(catalog: &Catalog, health: &Health) -> Vec<Proposal> {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use caucus_api::placement::NodeStatus;
-use caucus_ring::{GroupId, NodeId, PendingChanges};
+use caucus_ring::{GroupId, NodeId, PendingChanges, VnodeMove};
 
 use super::policy::Condition;
 use super::{Action, Health, Hold, NodeImpairment};
@@ -103,6 +103,15 @@ impl Health {
         self.shortage(catalog, pending, (node, room), bytes)
     }
 
+    /// Returns the estimated size of a running move.
+    pub(super) fn moved_bytes(&self, known: &VnodeMove) -> u64 {
+        let ranges = self.move_bytes.iter();
+        let ranges = ranges.filter(|(key, _)| key.1 == (known.from, known.to));
+        let range_bytes: u64 = ranges.map(|(_, size)| *size).sum();
+        let vnodes = known.vnodes.homes();
+        self.weights.bytes_of(vnodes.iter()) + range_bytes
+    }
+
     /// Reports do not show the progress of a running copy, so that copy counts in full until it ends.
     fn shortage(
         &self,
@@ -127,11 +136,7 @@ impl Health {
         let mut moving = 0;
         for known in pending.moves.values() {
             if !known.is_flipped && replica(known.to).is_some() {
-                let ranges = self.move_bytes.iter();
-                let ranges = ranges.filter(|(key, _)| key.1 == (known.from, known.to));
-                let range_bytes: u64 = ranges.map(|(_, size)| *size).sum();
-                let vnodes = known.vnodes.homes();
-                moving += with_log(self.weights.bytes_of(vnodes.iter()) + range_bytes);
+                moving += with_log(self.moved_bytes(known));
             }
         }
         if joining > left {

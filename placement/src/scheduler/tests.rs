@@ -1,14 +1,16 @@
 //! Tests of admission, and the helpers with which other tests run the scheduler.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use caucus_ring::{
-    FormatLevel, GroupId, NodeId, PlannedMove, Revision, Roles, Rule, RuleEntry, Vnode, VnodeSet,
+    FormatLevel, GroupId, NodeId, PlannedMove, Revision, Ring, Roles, Rule, RuleEntry, Vnode,
+    VnodeSet,
 };
 
 use super::policy::Condition;
 use super::*;
-use crate::catalog::{ChangeReplicas, Command, MoveStep, PlanCommand, RulesStep, SetRules};
+use crate::catalog::{ChangeReplicas, Command, MoveStep, Plan, PlanCommand, RulesStep, SetRules};
 use crate::planner::Weights;
 use crate::planner::tests::{registered, serving};
 
@@ -187,6 +189,114 @@ fn the_stuck_changes_of_a_lost_group_hold_back_no_other_group() {
     assert_eq!(found, [None]);
 }
 
+/// Records a round of the scheduler at a time.
+fn record_round(health: &mut Health, catalog: &Catalog, seconds: u64) {
+    health.timers.now = Duration::from_secs(seconds);
+    let before = health.clone();
+    health.timers.record(catalog, &before, &[]);
+}
+
+#[test]
+fn the_other_groups_balance_and_colocate_beside_the_stuck_plan_of_a_lost_group() {
+    let (mut catalog, limits) = (serving(64, 5), PlannerLimits::default());
+    // Group 4 receives all vnodes of group 3 except one.
+    let owned = (0..).map(Vnode).zip(catalog.owners());
+    let owned = owned.filter(|(_, owner)| **owner == GroupId(3));
+    let vnodes: VnodeSet = owned.map(|(vnode, _)| vnode).skip(1).collect();
+    let (from, to) = (GroupId(3), GroupId(4));
+    let skew = Command::BeginMove(PlannedMove { from, to, vnodes });
+    catalog.apply(skew).answer.unwrap();
+    catalog = super::forecast::settled(&catalog);
+    catalog.apply(vnode_move(&catalog, 1, 2)).answer.unwrap();
+    let Command::BeginMove(queued) = vnode_move(&catalog, 5, 1) else {
+        panic!("the command begins a move");
+    };
+    let (epoch, moves) = (catalog.epoch(), vec![queued.clone()]);
+    let plan = Command::Plan(Plan { epoch, moves });
+    catalog.apply(plan).answer.unwrap();
+
+    let ring = Ring::shared(64).unwrap();
+    let weights = Weights::new(&ring, &BTreeMap::new(), &[], 5);
+    let mut health = healthy(&catalog, &weights);
+    let colocation = |health: &Health| {
+        let constraints = Constraints::new(&catalog, health, limits);
+        holds(
+            [Policy::Colocation],
+            &vnode_move(&catalog, 4, 5),
+            &constraints,
+        )[0]
+    };
+    assert_eq!(colocation(&health), Some(Hold::Waits(Condition::Plan)));
+    assert_eq!(next_of(&[Policy::Balance], &catalog, &health, limits), None);
+
+    health.without_quorum = [GroupId(1)].into();
+    assert_eq!(colocation(&health), None);
+    // The stuck work starts no cool-down.
+    health.timers = Timers::default();
+    for seconds in [0, 600] {
+        health.timers.now = Duration::from_secs(seconds);
+        let (before, decisions) = (health.clone(), schedule(&catalog, &health, limits));
+        health.timers.record(&catalog, &before, &decisions);
+    }
+    let plan = next_of(&[Policy::Balance], &catalog, &health, limits).unwrap();
+    catalog.apply(plan).answer.unwrap();
+    let mut planned = catalog.pending().planned;
+    assert_eq!(planned.pop(), Some(queued));
+    assert!(!planned.is_empty());
+    assert!(planned.iter().all(|it| it.from.0 > 2 && it.to.0 > 2));
+}
+
+#[test]
+fn an_overdue_move_frees_its_slot_only_during_an_outage() {
+    let mut catalog = serving(64, 5);
+    catalog.apply(vnode_move(&catalog, 1, 2)).answer.unwrap();
+    let mut health = healthy(&catalog, &Weights::default());
+    let mut running_at = |lost: &[GroupId], seconds| {
+        health.without_quorum = lost.iter().copied().collect();
+        record_round(&mut health, &catalog, seconds);
+        // A restart keeps the timer.
+        for number in catalog.pending().moves.into_keys() {
+            let restart = Command::StepMove(number, MoveStep::Again);
+            catalog.apply(restart).answer.unwrap();
+        }
+        health.running_moves(&catalog.pending())
+    };
+    assert_eq!([0, 100].map(|at| running_at(&[], at)), [1, 1]);
+    let counts = [200, 259, 260].map(|at| running_at(&[GroupId(5)], at));
+    assert_eq!(counts, [1, 1, 0]);
+    assert_eq!(running_at(&[], 261), 1);
+}
+
+#[test]
+fn a_rule_change_expires_behind_a_stuck_move_from_level_14() {
+    let give_up = Command::StepRules(1, RulesStep::GiveUp);
+    for (level, expected) in [
+        (FormatLevel::Release0_5, None),
+        (FormatLevel::Release0_6, Some(give_up)),
+    ] {
+        let mut catalog = serving(64, 4);
+        let entry = RuleEntry {
+            prefix: b"/a/".to_vec(),
+            rule: Rule::WholeKey,
+        };
+        let set = Command::SetRules(SetRules {
+            expected_version: 0,
+            entries: vec![entry],
+        });
+        let raise = Command::RaiseLevel(level.number());
+        for command in [raise, vnode_move(&catalog, 1, 2), set] {
+            catalog.apply(command).answer.unwrap();
+        }
+        let mut health = healthy(&catalog, &Weights::default());
+        health.without_quorum = [GroupId(2)].into();
+        let results = [0, 2, 3].map(|at| {
+            record_round(&mut health, &catalog, at);
+            health.timers.expired(&catalog)
+        });
+        assert_eq!(results, [None, None, expected]);
+    }
+}
+
 #[test]
 fn a_round_admits_one_command_and_one_transfer_per_node() {
     let catalog = serving(64, 4);
@@ -230,6 +340,7 @@ fn a_delay_restarts_with_another_proposal_and_a_cooldown_follows_a_change() {
         let hold = timers.hold(&proposal);
         timers.record(
             &catalog,
+            &Health::default(),
             &[Decision {
                 proposal,
                 hold,
@@ -256,7 +367,7 @@ fn a_delay_restarts_with_another_proposal_and_a_cooldown_follows_a_change() {
 fn expired_at(timers: &mut Timers, catalog: &Catalog, seconds: u64) -> Option<Command> {
     timers.now = Duration::from_secs(seconds);
     let expired = timers.expired(catalog);
-    timers.record(catalog, &[]);
+    timers.record(catalog, &Health::default(), &[]);
     expired
 }
 

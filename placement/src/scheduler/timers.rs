@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use caucus_api::placement::plan_status::PlanOrigin;
-use caucus_ring::RulesChange;
+use caucus_ring::{FormatLevel, GroupId, RulesChange, VnodeMove};
 
-use super::{Decision, Hold, Policy, Proposal};
+use super::{Decision, Health, Hold, Policy, Proposal};
 use crate::catalog::{Catalog, Command, PlanCommand, RulesStep};
 
 /// The timeout of each scan of a routing rule change. The second scan freezes vnodes.
 const RULES_TIMEOUT: Duration = Duration::from_secs(3);
+/// During the outage of a group, a move is overdue after this time, plus the time to copy its data at the following rate.
+const MOVE_OVERDUE_AFTER: Duration = Duration::from_secs(60);
+const SLOW_MOVE_BYTES_PER_S: u64 = 1 << 20;
 /// The time for which automatic rebalancing respects an operator's moves. A new leader starts it again.
 const MANUAL_PLACEMENT_TIME: Duration = Duration::from_secs(3600);
 
@@ -18,6 +21,8 @@ const MANUAL_PLACEMENT_TIME: Duration = Duration::from_secs(3600);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timed {
     Proposal(Policy),
+    /// The move out of a group, while any group lacks a quorum. Its key is the destination, because a restart changes its number.
+    Move(GroupId),
     RuleChange,
     Stop,
     ManualPlacement,
@@ -53,21 +58,28 @@ impl Timers {
     }
 
     /// Records a round of the scheduler. A policy that has proposed nothing starts its delay again.
-    pub(crate) fn record(&mut self, catalog: &Catalog, decisions: &[Decision]) {
+    pub(crate) fn record(&mut self, catalog: &Catalog, health: &Health, decisions: &[Decision]) {
         let pending = catalog.pending();
         let proposals = decisions.iter().map(|decision| &decision.proposal);
         let proposals = proposals.map(|it| (Timed::Proposal(it.policy), it.delay_key));
-        // A rule change makes no progress until vnode moves have finished, so that time does not count.
-        let rules = pending.rules.change.filter(|_| pending.moves.is_empty());
-        let keys = proposals.chain([
-            (Timed::RuleChange, rules.as_ref().map(scan_number)),
+        let has_outage = !health.without_quorum.is_empty();
+        let moves = pending.moves.values().filter(|_| has_outage);
+        let moves = moves.map(|it| (Timed::Move(it.from), Some(u64::from(it.to.0))));
+        // A rule change makes no progress until vnode moves have finished, so that time counts only behind a stuck move.
+        // The source of a move in an earlier release would reject all requests after the timeout has raised the version.
+        let running_moves = health.running_moves(&pending);
+        let is_timed = pending.moves.is_empty()
+            || (running_moves < pending.moves.len() && pending.supports(FormatLevel::Release0_6));
+        let rules = pending.rules.change.as_ref().filter(|_| is_timed);
+        let keys = proposals.chain(moves).chain([
+            (Timed::RuleChange, rules.map(scan_number)),
             (Timed::ManualPlacement, finished_manual_plan(catalog)),
-            (Timed::Stop, pending.stop.map(|it| it.number)),
+            (Timed::Stop, pending.stop.as_ref().map(|it| it.number)),
         ]);
         let running = keys.filter_map(|(timed, key)| Some((timed, (key?, self.since(timed, key)))));
         self.running = running.collect();
         // Every move changes the load, whichever policy has started it.
-        if !pending.moves.is_empty() || !pending.planned.is_empty() {
+        if running_moves > 0 || health.has_startable_plan(&pending) {
             self.start_cooldown(Policy::Balance);
         }
     }
@@ -77,7 +89,6 @@ impl Timers {
         let pending = catalog.pending();
         let has_run = |timed, key, time| self.now >= self.since(timed, Some(key)) + time;
         if let Some(change) = &pending.rules.change
-            && pending.moves.is_empty()
             && has_run(Timed::RuleChange, scan_number(change), RULES_TIMEOUT)
         {
             return Some(Command::StepRules(
@@ -93,6 +104,12 @@ impl Timers {
         let stop = pending.stop?;
         let time = Duration::from_secs(stop.seconds.into());
         has_run(Timed::Stop, stop.number, time).then_some(Command::ReleaseStop(stop.number))
+    }
+
+    /// Whether a move of this size has lasted too long during the outage of a group.
+    pub(super) fn is_overdue(&self, known: &VnodeMove, bytes: u64) -> bool {
+        let since = self.since(Timed::Move(known.from), Some(u64::from(known.to.0)));
+        self.now >= since + MOVE_OVERDUE_AFTER + Duration::from_secs(bytes / SLOW_MOVE_BYTES_PER_S)
     }
 
     pub(crate) fn start_cooldown(&mut self, policy: Policy) {

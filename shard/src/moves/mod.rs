@@ -91,7 +91,12 @@ impl Mover {
                         self.caught_up.store(0, Ordering::Relaxed);
                     }
                     let followed = self.follow_rules(map).await;
-                    self.look(map).await.and(followed)
+                    let looked = tokio::select! {
+                        biased;
+                        looked = self.look(map) => looked,
+                        ended = self.follow_refused_rules() => ended,
+                    };
+                    looked.and(followed)
                 }
                 None => Ok(()),
             };

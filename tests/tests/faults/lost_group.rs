@@ -1,15 +1,19 @@
 //! A data group without a quorum affects only the operations that the manual lists.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use caucus_tests::http::Client;
+use caucus_tests::ports::zookeeper_address;
 use caucus_tests::process::run_at;
 use caucus_tests::stream::ResponseLines;
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options, sources};
+use caucus_zookeeper::client::Client as ZkClient;
+use caucus_zookeeper::{Acl, Create, Request};
 use serde_json::{Value, json};
 
 const GROUPS: u64 = 3;
@@ -22,11 +26,15 @@ const SHORT_TIMEOUT_S: u64 = 2;
 const GRANTS: &str = "a lease grant without an ID";
 const MOVE: &str = "a vnode move between healthy groups";
 const REPAIR: &str = "the repair of a healthy group";
+const ZOOKEEPER: &str = "a ZooKeeper session or request for a tree in a healthy group";
+const DNS: &str = "a DNS lookup, which returns the last known instances of the lost group";
+const RULES: &str = "a change of the routing rules that affects the lost group";
 
 /// The requests that precede the outage. [`OutageCluster::expand`] describes the placeholders.
 const SETUP: &str = r#"PUT /v1/kv/{app}/x 1
 PUT /v1/kv/{lost}/x 1
 PUT /v1/kv/{moved}/x 1
+PUT /v1/services/{lost_service}/plain {"address": "127.0.0.1", "port": 1}
 POST /v1/leases {"ttl": 600, "lease": "{lease}"}
 POST /v1/leases {"ttl": 600, "lease": "{lost_lease}"}
 POST /v1/leases {"ttl": 600, "lease": "{mixed_lease}"}
@@ -175,6 +183,48 @@ fn await_change(mut lines: ResponseLines, timeout_s: u64) -> Result<(), String> 
     Err("the watch ended without a change".to_owned())
 }
 
+/// Whether a node's DNS port returns an address for a service.
+fn has_dns_record(address: &str, service: &str) -> bool {
+    let mut server: SocketAddr = address.parse().expect("an address");
+    server.set_port(server.port() + 3);
+    // The header announces one question, which ends with the root label, type A and class IN.
+    let mut query = vec![0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    for label in [service, "service", "caucus"] {
+        query.push(u8::try_from(label.len()).expect("a short label"));
+        query.extend_from_slice(label.as_bytes());
+    }
+    query.extend_from_slice(&[0, 0, 1, 0, 1]);
+    let socket = UdpSocket::bind((server.ip(), 0)).expect("a socket");
+    let timeout = Some(Duration::from_secs(1));
+    socket.set_read_timeout(timeout).expect("a valid timeout");
+    socket.send_to(&query, server).expect("the query is sent");
+    let mut response = [0_u8; 512];
+    // Byte 7 counts the answers.
+    socket.recv(&mut response).is_ok() && response[7] > 0
+}
+
+/// Opens a ZooKeeper session, and creates an ephemeral znode.
+fn create_znode(address: &str) {
+    let request = Request::Create(Create {
+        path: "/a".to_owned(),
+        data: None,
+        acl: vec![Acl {
+            permissions: 31,
+            scheme: "world".to_owned(),
+            id: "anyone".to_owned(),
+        }],
+        flags: 1,
+    });
+    let address = zookeeper_address(address).to_string();
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let mut client = ZkClient::open(&address, 40_000).await.expect("a session");
+        let reply = client.call(request).await.expect("a response");
+        reply.answer.expect("the znode is created");
+    });
+}
+
 fn nodes_of(client: &mut Client, group: u64) -> BTreeSet<u64> {
     let group = client.get(&format!("/v1/groups/{group}")).done();
     let replicas = group["replicas"].as_array().expect("replicas").iter();
@@ -217,6 +267,7 @@ struct OutageCluster {
 impl OutageCluster {
     fn start() -> OutageCluster {
         let options = Options::nodes(5)
+            .dns()
             .set(&format!("cluster.groups={GROUPS}"))
             .set(&format!("cluster.vnodes={VNODES}"))
             .set("balance.auto=false")
@@ -254,6 +305,7 @@ impl OutageCluster {
             let (name, _) = name_in(&mut client, &format!("/@{kind}/"), healthy[1]);
             define(&format!("@{kind}"), name);
         }
+        define("lost_service", name_in(&mut client, "/@service/", lost).0);
         let (_, port) = address.rsplit_once(':').expect("a port");
         define("port", port.to_owned());
         OutageCluster {
@@ -292,33 +344,45 @@ impl OutageCluster {
         self.placeholders.insert("{revision}".to_owned(), revision);
     }
 
-    fn move_vnode(&self) {
-        let (mut client, key) = (self.cluster.client(1), self.expand("{moved}/x"));
-        let (vnode, _) = locate(&mut client, &key);
+    /// Moves the vnode of a key to the first healthy group.
+    fn move_vnode(&self, key: &str) {
+        let mut client = self.cluster.client(1);
+        let (vnode, _) = locate(&mut client, key);
         let request = json!({"vnodes": [vnode], "to": self.healthy[0]});
         wait_until("the vnode to change its group", LIMIT, || {
             // A busy machine can cause a rollback, so an idle cluster receives the request again.
             if client.get("/v1/rebalance").done()["moves"] == json!([]) {
                 client.post("/v1/vnodes/move", &request);
             }
-            locate(&mut client, &key).1 == self.healthy[0]
+            locate(&mut client, key).1 == self.healthy[0]
         });
-        client.get(&format!("/v1/kv/{key}")).done();
     }
 }
 
 #[test]
 fn the_manual_lists_the_outcome_of_each_operation_while_a_group_is_lost() {
     let mut documented = documented_outcomes();
-    for row in [GRANTS, MOVE, REPAIR] {
+    for row in [GRANTS, MOVE, REPAIR, ZOOKEEPER, DNS] {
         assert_eq!(documented.remove(row), Some(true), "{row}");
     }
+    assert_eq!(documented.remove(RULES), Some(false));
     let mut outage = OutageCluster::start();
     let address = outage.cluster.address(1);
     for request in SETUP.lines() {
         send(&address, &outage.expand(request), LONG_TIMEOUT_S).expect(request);
     }
+    outage.move_vnode("/@zk/main/a");
+    let service = outage.expand("{lost_service}");
+    let await_dns = || wait_until("a DNS record", LIMIT, || has_dns_record(&address, &service));
+    await_dns();
+    // A move that has not ended would need its source, which can be the lost group.
+    let mut client = outage.cluster.client(1);
+    wait_until("the end of the move", LIMIT, || {
+        client.get("/v1/rebalance").done()["moves"] == json!([])
+    });
     outage.lose_group();
+    await_dns();
+    create_znode(&address);
 
     // The failing requests come last, because their transactions lock keys until they time out.
     let mut failing = Vec::new();
@@ -333,14 +397,18 @@ fn the_manual_lists_the_outcome_of_each_operation_while_a_group_is_lost() {
         }
     }
     assert!(documented.is_empty(), "untested rows: {documented:?}");
-    outage.move_vnode();
+    outage.move_vnode(&outage.expand("{moved}/x"));
+    let mut client = outage.cluster.client(1);
+    client.get(&outage.expand("/v1/kv/{moved}/x")).done();
     std::thread::scope(|scope| {
+        // The cluster refuses the change after 3 s, while the repair waits for its node to be declared dead.
+        let rule = r#"PUT /v1/routes?prefix=/routed/ {"rule": "key"}"#;
+        let address = address.as_str();
+        scope.spawn(move || send(address, rule, LONG_TIMEOUT_S).expect_err(rule));
         for request in &failing {
-            let address = address.as_str();
             scope.spawn(move || send(address, request, SHORT_TIMEOUT_S).expect_err(request));
         }
     });
-    let mut client = outage.cluster.client(1);
     wait_until("the repair of the healthy group", LIMIT, || {
         nodes_of(&mut client, outage.healthy[0]) == BTreeSet::from([1, 2, 3])
     });

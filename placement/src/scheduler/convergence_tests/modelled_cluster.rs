@@ -137,7 +137,7 @@ impl ModelledCluster {
         let repair = crate::scheduler::repair(&self.catalog, &health, limits);
         let command = repair.or_else(|| self.decisions.iter().find_map(Decision::command).cloned());
         let applied = command.map(|command| self.catalog.apply(command).answer.unwrap());
-        self.tracker.record(&self.catalog, &self.decisions);
+        self.tracker.record(&self.catalog, &health, &self.decisions);
         let transfers = Vec::from_iter(live.iter().filter_map(|node| self.tracker.advice(*node)));
         self.leaders.extend(
             transfers
