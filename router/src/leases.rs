@@ -30,6 +30,8 @@ use crate::{IdempotencyKey, Outcome, Router, Transacted};
 const DRAWS_MAX: usize = 64;
 /// The time in which a group that is reported as unavailable must respond, before a grant with an idempotency key fails.
 const HOME_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The probe lasts at least until this time after the group's first report, because an election also causes such a report.
+const ELECTION_GRACE: Duration = Duration::from_secs(5);
 
 /// A newly granted lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,21 +145,23 @@ impl Router {
         found.unwrap_or_else(|| self.draw())
     }
 
-    /// Returns the home group of a lease, if the placement leader reports that group as unavailable.
-    fn unavailable_home(&self, id: u64) -> Option<(Arc<RoutingTable>, GroupId)> {
+    /// Returns the home group of a lease and the start of its outage, if the placement leader reports it as unavailable.
+    fn unavailable_home(&self, id: u64) -> Option<(Arc<RoutingTable>, GroupId, Instant)> {
         let unavailable = self.shared.unavailable_groups.load_full()?;
         let table = self.table().filter(|table| table.map().has_owners())?;
         let group = home(&table, id);
-        unavailable.contains(&group.0).then_some((table, group))
+        let (_, since) = *unavailable.iter().find(|(lost, _)| *lost == group.0)?;
+        Some((table, group, since))
     }
 
     /// Fails if the home group of a lease is reported as unavailable and also fails a probe. The grant is then not sent,
     /// so its client receives a known outcome in time to retry with another idempotency key.
     async fn check_home(&self, id: u64, deadline: Instant) -> Result<(), crate::Error> {
-        let Some((table, group)) = self.unavailable_home(id) else {
+        let Some((table, group, since)) = self.unavailable_home(id) else {
             return Ok(());
         };
-        let deadline = deadline.min(Instant::now() + HOME_PROBE_TIMEOUT);
+        let limit = (Instant::now() + HOME_PROBE_TIMEOUT).max(since + ELECTION_GRACE);
+        let deadline = deadline.min(limit);
         let probed = self.probe(&table, group, deadline).await;
         probed.map_err(|group| {
             let why = format!("the lease belongs to group {group}, which is unavailable");

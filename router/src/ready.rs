@@ -86,7 +86,16 @@ impl Router {
 
     /// Sets the groups that the placement leader reports as unavailable. New leases avoid them.
     pub fn set_unavailable_groups(&self, groups: &[u32]) {
-        let groups = (!groups.is_empty()).then(|| Arc::new(groups.to_vec()));
+        let known = self
+            .shared
+            .unavailable_groups
+            .load_full()
+            .unwrap_or_default();
+        let dated = groups.iter().map(|group| {
+            let earlier = known.iter().find(|(id, _)| id == group).copied();
+            earlier.unwrap_or_else(|| (*group, Instant::now()))
+        });
+        let groups = (!groups.is_empty()).then(|| Arc::new(Vec::from_iter(dated)));
         self.shared.unavailable_groups.store(groups);
     }
 

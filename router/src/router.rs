@@ -98,8 +98,8 @@ pub(crate) struct RouterShared {
     pub(crate) is_catching_up: AtomicBool,
     /// Set while the node reaches no placement leader with a quorum.
     pub(crate) is_placement_lost: AtomicBool,
-    /// The groups that the placement leader has last reported as unavailable.
-    pub(crate) unavailable_groups: ArcSwapOption<Vec<u32>>,
+    /// The groups that the placement leader has last reported as unavailable, each with the time of its first report.
+    pub(crate) unavailable_groups: ArcSwapOption<Vec<(u32, Instant)>>,
     /// The reason why the node cannot write its audit log.
     pub(crate) audit_failure: ArcSwapOption<String>,
     /// The message for rejected writes, while the cluster follows another store.

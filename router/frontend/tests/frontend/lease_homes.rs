@@ -85,6 +85,18 @@ async fn an_idempotency_key_keeps_its_id_and_fails_early_without_an_effect() {
     let mut keys = (0..=u8::MAX).map(|name| IdempotencyKey::new(&[], &[name], &[]));
     let key = keys.find(|key| home(id_of(Some(*key))) == LOST);
 
+    // A grant outlasts an election.
+    let election = async {
+        tokio::time::sleep(TIMEOUT / 2).await;
+        groups.0.store(false, Ordering::Relaxed);
+    };
+    let (granted, ()) = tokio::join!(grant(&router, key), election);
+    assert_eq!(granted.unwrap(), id_of(key));
+
+    // A repeated report keeps the start of the outage.
+    groups.0.store(true, Ordering::Relaxed);
+    tokio::time::sleep(TIMEOUT).await;
+    router.set_unavailable_groups(&[LOST]);
     let started = Instant::now();
     let Err(LeaseError::Store(error)) = grant(&router, key).await else {
         panic!("the lost group has granted a lease");
