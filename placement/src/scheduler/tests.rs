@@ -268,36 +268,6 @@ fn an_overdue_move_frees_its_slot_only_during_an_outage() {
 }
 
 #[test]
-fn a_rule_change_expires_behind_a_stuck_move_from_level_14() {
-    let give_up = Command::StepRules(1, RulesStep::GiveUp);
-    for (level, expected) in [
-        (FormatLevel::Release0_5, None),
-        (FormatLevel::Release0_6, Some(give_up)),
-    ] {
-        let mut catalog = serving(64, 4);
-        let entry = RuleEntry {
-            prefix: b"/a/".to_vec(),
-            rule: Rule::WholeKey,
-        };
-        let set = Command::SetRules(SetRules {
-            expected_version: 0,
-            entries: vec![entry],
-        });
-        let raise = Command::RaiseLevel(level.number());
-        for command in [raise, vnode_move(&catalog, 1, 2), set] {
-            catalog.apply(command).answer.unwrap();
-        }
-        let mut health = healthy(&catalog, &Weights::default());
-        health.without_quorum = [GroupId(2)].into();
-        let results = [0, 2, 3].map(|at| {
-            record_round(&mut health, &catalog, at);
-            health.timers.expired(&catalog)
-        });
-        assert_eq!(results, [None, None, expected]);
-    }
-}
-
-#[test]
 fn a_round_admits_one_command_and_one_transfer_per_node() {
     let catalog = serving(64, 4);
     let health = healthy(&catalog, &Weights::default());

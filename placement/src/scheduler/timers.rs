@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use caucus_api::placement::plan_status::PlanOrigin;
-use caucus_ring::{FormatLevel, GroupId, RulesChange, VnodeMove};
+use caucus_ring::{GroupId, RulesChange, VnodeMove};
 
 use super::{Decision, Health, Hold, Policy, Proposal};
 use crate::catalog::{Catalog, Command, PlanCommand, RulesStep};
@@ -65,12 +65,8 @@ impl Timers {
         let has_outage = !health.without_quorum.is_empty();
         let moves = pending.moves.values().filter(|_| has_outage);
         let moves = moves.map(|it| (Timed::Move(it.from), Some(u64::from(it.to.0))));
-        // A rule change makes no progress until vnode moves have finished, so that time counts only behind a stuck move.
-        // The source of a move in an earlier release would reject all requests after the timeout has raised the version.
-        let running_moves = health.running_moves(&pending);
-        let is_timed = pending.moves.is_empty()
-            || (running_moves < pending.moves.len() && pending.supports(FormatLevel::Release0_6));
-        let rules = pending.rules.change.as_ref().filter(|_| is_timed);
+        // A rule change makes no progress until vnode moves have finished, so that time does not count.
+        let rules = (pending.rules.change.as_ref()).filter(|_| pending.moves.is_empty());
         let keys = proposals.chain(moves).chain([
             (Timed::RuleChange, rules.map(scan_number)),
             (Timed::ManualPlacement, finished_manual_plan(catalog)),
@@ -79,7 +75,7 @@ impl Timers {
         let running = keys.filter_map(|(timed, key)| Some((timed, (key?, self.since(timed, key)))));
         self.running = running.collect();
         // Every move changes the load, whichever policy has started it.
-        if running_moves > 0 || health.has_startable_plan(&pending) {
+        if health.running_moves(&pending) > 0 || health.has_startable_plan(&pending) {
             self.start_cooldown(Policy::Balance);
         }
     }
@@ -89,6 +85,7 @@ impl Timers {
         let pending = catalog.pending();
         let has_run = |timed, key, time| self.now >= self.since(timed, Some(key)) + time;
         if let Some(change) = &pending.rules.change
+            && pending.moves.is_empty()
             && has_run(Timed::RuleChange, scan_number(change), RULES_TIMEOUT)
         {
             return Some(Command::StepRules(

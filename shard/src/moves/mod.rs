@@ -91,12 +91,7 @@ impl Mover {
                         self.caught_up.store(0, Ordering::Relaxed);
                     }
                     let followed = self.follow_rules(map).await;
-                    let looked = tokio::select! {
-                        biased;
-                        looked = self.look(map) => looked,
-                        ended = self.follow_refused_rules() => ended,
-                    };
-                    looked.and(followed)
+                    self.look(map).await.and(followed)
                 }
                 None => Ok(()),
             };

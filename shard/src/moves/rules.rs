@@ -16,9 +16,8 @@ use caucus_planted as planted;
 use caucus_ring::{ClusterMap, GroupId, Rules, RulesChange, VnodeSet, wire};
 use caucus_state::rules::RelocationSearch;
 use prost::Message;
-use tokio::time::sleep;
 
-use super::{Mover, RETRY_DELAY, no_placement};
+use super::{Mover, no_placement};
 use crate::failure::engine_failure;
 
 impl Mover {
@@ -45,34 +44,6 @@ impl Mover {
             Some(change) => self.prepare_rules(map, change, term).await,
             None => Ok(()),
         }
-    }
-
-    /// Installs the versions of refused rule changes while a move occupies the mover, because the group rejects all requests
-    /// until it has the version of the map. This future never completes.
-    pub(super) async fn follow_refused_rules(&self) -> Result<(), Failure> {
-        let mut maps = self.maps.clone();
-        while maps.changed().await.is_ok() {
-            let map = maps.borrow_and_update().clone();
-            let Some(map) = map else { continue };
-            while self.raise_rules_version(map.rules()).await.is_err() {
-                sleep(RETRY_DELAY).await;
-            }
-        }
-        std::future::pending().await
-    }
-
-    /// Installs rules that differ from the group's rules only by a higher version. They relocate no key of a running move.
-    async fn raise_rules_version(&self, rules: &Rules) -> Result<(), Failure> {
-        let scope = self.replica.published.view().scope.clone();
-        let is_due = scope.routing.as_ref().is_some_and(|known| {
-            known.rules.version() < rules.version() && known.rules.entries() == rules.entries()
-        });
-        if !is_due {
-            return Ok(());
-        }
-        let term = self.replica.confirm().await?;
-        let newer = wire::Rules::from(rules).encode_to_vec();
-        self.settle(term, CommandBody::Rules(newer.into())).await
     }
 
     /// Scans for keys that the new rules would relocate. The final scan runs while the affected vnodes are closed.

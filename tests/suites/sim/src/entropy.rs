@@ -9,10 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 static STATE: AtomicU64 = AtomicU64::new(0);
 
-/// Serializes the unit tests that run a world, because the simulator's wall clock and entropy are global.
-#[cfg(test)]
-pub(crate) static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
-
 /// Reseeds the process-wide generator.
 pub(crate) fn seed(seed: u64) {
     STATE.store(seed, Ordering::Relaxed);

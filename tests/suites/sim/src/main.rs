@@ -64,6 +64,10 @@ use caucus_placement::catalog::{GROUPS_MAX, NODES_MAX};
 use clap::Parser;
 use clap::builder::ArgPredicate;
 
+/// Serializes the unit tests that run a world, because the simulator's wall clock and entropy are global.
+#[cfg(test)]
+static TURN: std::sync::Mutex<()> = std::sync::Mutex::new(());
+
 /// A fast allocator, because allocation dominates the simulator's run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

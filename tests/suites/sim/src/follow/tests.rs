@@ -14,7 +14,7 @@ use caucus_ring::GroupId;
 
 use super::link::SimSource;
 use super::store::EtcdModel;
-use crate::entropy::TURN;
+use crate::TURN;
 use crate::host::ProcessHandles;
 use crate::plan::SimPlan;
 use crate::scene::deadline;

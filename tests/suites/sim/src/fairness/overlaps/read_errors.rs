@@ -10,13 +10,13 @@ use caucus_ring::{GroupId, ReplicaId, Revision};
 use caucus_router::Listing;
 
 use super::{FRONT, OverlapResult, OverlapRun, POLL_BOUND, SteadyLoad, boot, is_ready, plan};
-use crate::entropy::{self, TURN};
 use crate::host::ProcessHandles;
 use crate::judge;
 use crate::run::look;
 use crate::scene::{deadline, put};
 use crate::trace::Trace;
 use crate::wire::HostId;
+use crate::{TURN, entropy};
 
 const DIRECTORY: &str = "/unreadable/keys/";
 /// The time after which a series of read errors is lasting, in ms.
