@@ -13,8 +13,8 @@ use bytes::Bytes;
 use caucus_api::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 use caucus_api::shard::Item;
 
-use crate::Listing;
 use crate::group_buffer::{GroupBuffer, PageSize, after, item_bytes};
+use crate::state::Listing;
 
 /// Up to this many groups, the first round always completes a page: each share has the whole key limit, and a page with
 /// the bytes of one share needs no refill.
