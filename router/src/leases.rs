@@ -21,6 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::attempt::{RequestError, RouteTarget};
 use crate::lease_attach::home;
+use crate::outage::GroupOutage;
 use crate::retry::Retry;
 use crate::route::RoutingTable;
 use crate::router::unexpected_reply;
@@ -28,10 +29,6 @@ use crate::{IdempotencyKey, Outcome, Router, Transacted};
 
 /// The maximum number of ids that one grant generates to find an available home group.
 const DRAWS_MAX: usize = 64;
-/// The time in which a group that is reported as unavailable must respond, before a grant with an idempotency key fails.
-const HOME_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The probe lasts at least until this time after the group's first report, because an election also causes such a report.
-const ELECTION_GRACE: Duration = Duration::from_secs(5);
 
 /// A newly granted lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,9 +93,11 @@ impl Router {
     ) -> Result<Granted, LeaseError> {
         let ttl_s = ttl_s.clamp(1, LEASE_TTL_S_MAX);
         let chosen = Router::chosen_lease_id(id, name);
-        if let (None, Some(derived)) = (id, chosen) {
+        if let (None, Some(derived)) = (id, chosen)
+            && let Some(outage) = self.unavailable_home(derived)
+        {
             // The probe is boxed to keep the common future small.
-            Box::pin(self.check_home(derived, deadline)).await?;
+            Box::pin(self.probe_outage(outage, "lease", deadline)).await?;
         }
         loop {
             let drawn = chosen.unwrap_or_else(|| self.draw_available());
@@ -145,28 +144,9 @@ impl Router {
         found.unwrap_or_else(|| self.draw())
     }
 
-    /// Returns the home group of a lease and the start of its outage, if the placement leader reports it as unavailable.
-    fn unavailable_home(&self, id: u64) -> Option<(Arc<RoutingTable>, GroupId, Instant)> {
-        let unavailable = self.shared.unavailable_groups.load_full()?;
-        let table = self.table().filter(|table| table.map().has_owners())?;
-        let group = home(&table, id);
-        let (_, since) = *unavailable.iter().find(|(lost, _)| *lost == group.0)?;
-        Some((table, group, since))
-    }
-
-    /// Fails if the home group of a lease is reported as unavailable and also fails a probe. The grant is then not sent,
-    /// so its client receives a known outcome in time to retry with another idempotency key.
-    async fn check_home(&self, id: u64, deadline: Instant) -> Result<(), crate::Error> {
-        let Some((table, group, since)) = self.unavailable_home(id) else {
-            return Ok(());
-        };
-        let limit = (Instant::now() + HOME_PROBE_TIMEOUT).max(since + ELECTION_GRACE);
-        let deadline = deadline.min(limit);
-        let probed = self.probe(&table, group, deadline).await;
-        probed.map_err(|group| {
-            let why = format!("the lease belongs to group {group}, which is unavailable");
-            crate::Error::unavailable(why, Outcome::NotApplied)
-        })
+    /// Returns the outage of a lease's home group, if the placement leader reports one.
+    fn unavailable_home(&self, id: u64) -> Option<GroupOutage> {
+        self.outage_of(|table| home(table, id))
     }
 
     /// Like `draw`, for a lease whose home is the vnode of `key`. The same idempotency key yields the same id.

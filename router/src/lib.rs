@@ -62,6 +62,7 @@ mod local;
 mod merge;
 mod metrics;
 mod near;
+mod outage;
 mod passed_probe;
 mod pins;
 mod read_ahead;

@@ -523,6 +523,8 @@ unrestricted! {
     async fn has_oracle() -> bool;
     /// Like [`has_oracle`](Self::has_oracle), but may return an earlier result instead of waiting.
     async fn had_oracle() -> bool;
+    /// Fails without an effect if the group of an idempotency record is known to be unavailable.
+    async fn check_record_group(key: &[u8], deadline: Instant) -> Result<(), Error>;
     /// Waits for a cluster map that is newer than `epoch`; `None` after the deadline.
     async fn map_after(epoch: Epoch, deadline: Instant) -> Option<Arc<ClusterMap>>;
     /// The placement leader's report on nodes and leaders; `None` after the deadline.

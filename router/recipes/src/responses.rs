@@ -70,6 +70,16 @@ pub struct ResponseSlot {
 }
 
 impl ResponseSlot {
+    /// Fails early and without an effect if the group of a request's record is known to be unavailable.
+    pub async fn check_group(
+        frontend: &Frontend,
+        seal: &RequestSeal,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let key = key_of(&seal.id[..1], current_hour(frontend), &seal.id);
+        frontend.check_record_group(&key, deadline).await
+    }
+
     /// Reads the record of a request as the system principal.
     pub async fn look_up(
         frontend: &Frontend,

@@ -1,4 +1,4 @@
-//! Tests of lease grants while the placement leader reports a group as unavailable.
+//! Tests of lease grants and recorded writes while the placement leader reports a group as unavailable.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -108,4 +108,22 @@ async fn an_idempotency_key_keeps_its_id_and_fails_early_without_an_effect() {
     // The report is now stale.
     groups.0.store(false, Ordering::Relaxed);
     assert_eq!(grant(&router, key).await.unwrap(), id_of(key));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_in_an_unavailable_group_fails_early_without_an_effect() {
+    let router = router(Arc::new(GroupsWithOutage(true.into())), || ());
+    router.set_unavailable_groups(&[LOST]);
+    tokio::time::sleep(TIMEOUT).await;
+    let mut failures = 0;
+    for number in 0..60 {
+        let (key, started) = (format!("/@request/{number}/x").into_bytes(), Instant::now());
+        let checked = router.check_record_group(&key, started + TIMEOUT).await;
+        let is_lost = map(1).locate(&key).1.0 == LOST;
+        let outcome = checked.err().map(|error| error.outcome);
+        assert_eq!(outcome, is_lost.then_some(Outcome::NotApplied));
+        assert!(started.elapsed() < TIMEOUT / 2);
+        failures += usize::from(is_lost);
+    }
+    assert!(failures > 0);
 }

@@ -85,6 +85,10 @@ impl ResponseRecorder {
         let lifetime = timeout + 2 * STEP_TIMEOUT;
         let wait_until = Instant::now() + timeout;
         let may_run_again = self.key_use == IdempotencyUse::Recorded;
+        if self.needs_claim {
+            let checked = ResponseSlot::check_group(frontend, &seal, wait_until).await;
+            checked.map_err(Problem::from)?;
+        }
         let mut is_contended = false;
         loop {
             let mut deadline = Instant::now() + STEP_TIMEOUT;

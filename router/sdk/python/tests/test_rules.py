@@ -182,6 +182,31 @@ def test_a_lease_grant_replaces_its_key_only_while_no_attempt_can_have_been_appl
     assert [old != new for old, new in itertools.pairwise(keys)] == changes
 
 
+def test_recorded_writes_replace_their_key_after_an_attempt_without_an_effect() -> None:
+    keys: list[str] = []
+
+    async def handle(request: web.BaseRequest) -> web.StreamResponse:
+        if "Idempotency-Key" not in request.headers:
+            return web.Response()
+        keys.append(request.headers["Idempotency-Key"])
+        if len(keys) % 2 == 0:
+            return web.json_response({"revision": 1})
+        problem = {"code": "unavailable", "status": 503, "retryable": True, "outcome": "not_applied"}
+        return web.json_response(problem, status=503, content_type="application/problem+json")
+
+    async def main() -> None:
+        async with RawTestServer(handle, host=HOST) as node, AsyncClient(f"{HOST}:{node.port}", timeout=TIMEOUT) as client:
+            async with client.services.register("s", "i", HOST, 1, ttl=600):
+                await client.topics.set_retention("t", messages_max=1)
+                await client.topics.create_consumer("t", "c")
+            await client.topics.delete("t")
+            await client.config.set_schema("n/a", {})
+            await client.config.delete_schema("n/a")
+
+    asyncio.run(main())
+    assert len(set(keys)) == len(keys) == 14
+
+
 def test_idempotent_writes_are_retried_at_a_node_that_ignores_their_key() -> None:
     writes: list[str] = []
 

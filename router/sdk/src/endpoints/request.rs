@@ -71,7 +71,7 @@ impl Ask {
     }
 
     /// Replaces the idempotency key after `unavailable` or `deadline` if no attempt can have been applied, for a write whose
-    /// key selects its group. The key must be newly generated.
+    /// key selects the group of its lease or its recorded response. The key must be newly generated.
     #[must_use]
     pub fn with_replaceable_key(mut self) -> Ask {
         self.has_replaceable_key = true;

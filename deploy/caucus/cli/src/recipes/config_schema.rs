@@ -71,7 +71,8 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             let schema = super::config_bundle::read(&file)?;
             crate::request::check_size("the schema", schema.len())?;
             let query = at(&path).flag("schema", true).flag("force", force);
-            target.change(put(query.0, schema)).await
+            let request = put(query.0, schema);
+            target.change(request.with_replaceable_key()).await
         }
         Command::Get { path } => {
             let query = at(&path).flag("schema", true);
@@ -84,7 +85,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
         }
         Command::Delete { path } => {
             let query = at(&path).flag("schema", true);
-            target.change(delete(query.0)).await
+            target.change(delete(query.0).with_replaceable_key()).await
         }
         Command::Check {
             path,

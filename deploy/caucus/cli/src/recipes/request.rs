@@ -58,6 +58,7 @@ impl RecipeArgs {
     /// Like `change`, for a write that must not run twice. It is sent once unless the cluster records its response.
     pub(super) async fn change_destructively(&self, request: Ask) -> Result<(), Fatal> {
         let client = self.cluster.client()?;
+        let request = request.with_replaceable_key();
         let request = client.with_key_if_supported(request).await;
         let response = client.endpoints().send_for_text(&request).await?;
         self.output.print(&response)

@@ -149,7 +149,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
         }
         Command::Register(args) => {
             let request = put(of(&args.service, &args.id), args.body());
-            return target.change(request).await;
+            return target.change(request.with_replaceable_key()).await;
         }
         Command::Heartbeat {
             service,
@@ -162,7 +162,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             post(format!("{}/heartbeat", of(&service, &id)), body).repeatable()
         }
         Command::Deregister { service, id } => {
-            let request = delete(of(&service, &id));
+            let request = delete(of(&service, &id)).with_replaceable_key();
             return match target.cluster.client()?.once_for_text(request).await {
                 Err(error) if error.may_be_own_effect("instance_not_found") => {
                     target.output.print(&serde_json::Value::Null)

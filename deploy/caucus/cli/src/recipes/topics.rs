@@ -167,7 +167,8 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
         } => return subscribe(&topic, &from, consumer, key.as_deref(), target).await,
         Command::Keep { topic, retention } => {
             let body = Object::default().with("retention", &retention);
-            return target.change(put(at(&topic), body.end())).await;
+            let request = put(at(&topic), body.end());
+            return target.change(request.with_replaceable_key()).await;
         }
         Command::Delete { topic } => return target.change_destructively(delete(at(&topic))).await,
         Command::Consumer {
@@ -221,6 +222,7 @@ async fn create_consumer(
 ) -> Result<(), Fatal> {
     let body = Object::default().with("from", &value_of(from));
     let request = put(path.clone(), body.with("shared", &shared).end());
+    let request = request.with_replaceable_key();
     match target.cluster.client()?.once_for_text(request).await {
         Err(error) if error.may_be_own_effect("exists") => target.send_and_print(get(path)).await,
         response => target.output.print(&response?),

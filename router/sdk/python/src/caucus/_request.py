@@ -42,10 +42,15 @@ class Request:
         self.headers["Idempotency-Key"] = uuid.uuid4().hex
         return self
 
-    def destructive(self) -> Self:
-        """Like `once`, for a write whose repetition loses messages. An unknown outcome is final if the key is ignored."""
-        self.is_destructive = True
+    def recorded(self) -> Self:
+        """Like `once`, for a write whose key selects the group that records its response."""
+        self.has_replaceable_key = True
         return self.once()
+
+    def destructive(self) -> Self:
+        """Like `recorded`, for a write whose repetition loses messages. An unknown outcome is final if the key is ignored."""
+        self.is_destructive = True
+        return self.recorded()
 
     def with_value(self, value: object, content_type: str | None) -> Self:
         self.body, self.headers["Content-Type"] = value_body(value, content_type)

@@ -154,12 +154,12 @@ class AsyncConfig(Api):
 
     async def set_schema(self, path: str, schema: dict[str, Any] | bool, *, force: bool = False) -> int:
         """Sets a JSON Schema and returns its revision. The current values must match it, unless `force` is set."""
-        request = _request("PUT", path, schema=True, force=force).with_value(schema, JSON).once()
+        request = _request("PUT", path, schema=True, force=force).with_value(schema, JSON).recorded()
         return int((await self._transport.send(request))["revision"])
 
     async def delete_schema(self, path: str) -> None:
         """Deletes a schema if it exists."""
-        await self._transport.send(_request("DELETE", path, schema=True).once())
+        await self._transport.send(_request("DELETE", path, schema=True).recorded())
 
     def schemas(self, prefix: str, *, page_size: int = 100) -> AsyncListing[str]:
         """Lists the paths of the schemas under a path."""

@@ -106,7 +106,7 @@ class AsyncRegistration(AsyncResource):
         if not (self._is_closed or self._transport.pool.is_inherited):
             self._is_closed = True
             await cancel(self._tasks)
-            await self._transport.find(Request("DELETE", self._path).once())
+            await self._transport.find(Request("DELETE", self._path).recorded())
 
     @contextmanager
     def _heartbeat(self) -> Iterator[Request]:
@@ -167,7 +167,7 @@ class AsyncServices(Api):
         body = present(address=address, port=port, tags=list(tags), metadata=metadata, critical_after=critical_after)
         body |= {"ttl": ttl} if check is None else {"check": present(**asdict(check))}
         sent = _clock.now()
-        done = await self._transport.send(Request("PUT", path, json=body).once())
+        done = await self._transport.send(Request("PUT", path, json=body).recorded())
         return AsyncRegistration(self._transport, path, body, sent, done.get("warnings", ()))
 
     async def instances(self, service: str, *, healthy: bool = False, tag: str | None = None) -> list[Instance]:

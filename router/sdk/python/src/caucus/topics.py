@@ -128,7 +128,7 @@ class AsyncTopics(Api):
         self, topic: str, *, messages_max: int | None = None, bytes_max: int | None = None, age_seconds_max: int | None = None
     ) -> None:
         retention = present(messages_max=messages_max, bytes_max=bytes_max, age_seconds_max=age_seconds_max)
-        await self._transport.send(Request("PUT", _path(topic), json={"retention": retention}).once())
+        await self._transport.send(Request("PUT", _path(topic), json={"retention": retention}).recorded())
 
     async def delete(self, topic: str) -> None:
         """Deletes a topic and its consumers."""
@@ -138,7 +138,7 @@ class AsyncTopics(Api):
         """Creates a durable consumer. An existing consumer keeps its position and its kind."""
         body = {"from": await self._resolve(topic, start), "shared": shared}
         try:
-            await self._transport.send(Request("PUT", _path(topic, consumer), json=body).once())
+            await self._transport.send(Request("PUT", _path(topic, consumer), json=body).recorded())
         except ServerError as error:
             if error.code != "exists":
                 raise
