@@ -95,12 +95,21 @@ impl OverlapRun {
     fn watch(&mut self) -> OverlapResult<WatchedRevisions> {
         let front = &self.world.hosts[FRONT];
         let router = front.alive().ok_or("the router has stopped")?.router;
-        let (mut watches, (sender, receiver)) = (router.watches(), channel());
         if self.random.bool() {
             front.spawn(churn(router, self.random.fork()));
         }
+        let watch = self.spawn_watch(prefix_watch(WATCHED))?;
+        self.world.wait(POLL_BOUND, |_| false);
+        Ok(watch)
+    }
+
+    /// Starts a task that opens a watch and reads its events without delay.
+    fn spawn_watch(&self, spec: WatchSpec) -> OverlapResult<WatchedRevisions> {
+        let front = &self.world.hosts[FRONT];
+        let router = front.alive().ok_or("the router has stopped")?.router;
+        let (mut watches, (sender, receiver)) = (router.watches(), channel());
         front.spawn(async move {
-            let opened = watches.open(1, &prefix_watch(WATCHED), deadline()).await;
+            let opened = watches.open(1, &spec, deadline()).await;
             opened.expect("a healthy cluster opens a watch");
             loop {
                 match watches.next().await.update {
@@ -113,7 +122,6 @@ impl OverlapRun {
                 }
             }
         });
-        self.world.wait(POLL_BOUND, |_| false);
         Ok(receiver)
     }
 

@@ -1,5 +1,5 @@
 //! Automatic retention overtakes a slow listing, a lagging watch and a throttled move. Nothing breaks a pin, so none of
-//! them may fail or restart.
+//! them may fail or restart. Two current watches stay open across that move and a change of the routing rules.
 //!
 //! The steps run one after another, because one pin would keep the history for the others, and because a move can break
 //! the pins in its destination.
@@ -9,7 +9,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
-use caucus_router::watch::WatchUpdate;
+use caucus_router::watch::{WatchSpec, WatchUpdate};
 use caucus_router::{Error, Listing, Reason};
 use tokio::time::timeout_at;
 
@@ -30,12 +30,14 @@ const COMPACTION_BOUND: u64 = 3000;
 const REMOVAL_BOUND: u64 = 14_000;
 /// The time within which the throttled move must be complete, in ms.
 const MOVE_BOUND: u64 = 120_000;
+/// The directory that the throttled move copies.
+const MOVED: &str = "/moved/values/";
 
 impl OverlapRun {
     pub(super) fn overtake_pinned_work(&mut self) -> OverlapResult {
         self.overtake_listing()?;
         self.overtake_watch()?;
-        self.overtake_move()?;
+        self.reroute_current_watches()?;
         self.world.faults.insert("retention-past-pins", 1);
         self.world.wait(POLL_BOUND, |_| false);
         Ok(())
@@ -111,14 +113,49 @@ impl OverlapRun {
         }
     }
 
-    /// The destination must never discard its copy, although the changes during the first pass are compacted.
-    fn overtake_move(&mut self) -> OverlapResult {
-        let prefix = "/moved/values/";
-        self.write_values(prefix, MOVED_VALUES)?;
-        let key = value_key(prefix, 0);
+    /// Watches with and without a start revision must receive every event across a move and a new rule, although the
+    /// floor has passed their start.
+    fn reroute_current_watches(&mut self) -> OverlapResult {
+        let start = Revision(self.write(self.in_all_groups(UNWATCHED)?)?);
+        let from_now = prefix_watch("/moved/");
+        let from_start = WatchSpec {
+            from: Some(start),
+            strict: true,
+            ..from_now.clone()
+        };
+        let watches = [
+            ("without", self.spawn_watch(from_now)?),
+            ("with", self.spawn_watch(from_start)?),
+        ];
+        self.world.wait(POLL_BOUND, |_| false);
+        let mut written = self.overtake_move()?;
+        written.extend(self.write_values(MOVED, 1)?);
+        self.compact_by_retention()?;
+        let prefix = "/moved/rerouted/";
+        let old = self.start_rule(prefix)?;
+        self.until_map("a rule", |map| map.rules().version() > old)?;
+        written.extend(self.write_values(prefix, 2)?);
+        self.world.wait(POLL_BOUND, |_| false);
+        let expected = Vec::from_iter(written.into_iter().map(Ok));
+        for (kind, watch) in watches {
+            let received = Vec::from_iter(watch.try_iter());
+            if received != expected {
+                return Err(format!(
+                    "a watch {kind} a start revision received {received:?} instead of {expected:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// The destination must never discard its copy, although the changes during the first pass are compacted. Returns
+    /// the revisions of the writes to [`MOVED`].
+    fn overtake_move(&mut self) -> OverlapResult<Vec<u64>> {
+        let mut written = self.write_values(MOVED, MOVED_VALUES)?;
+        let key = value_key(MOVED, 0);
         let (vnode, to) = (self.map()?.vnode(&key).0, self.start_move(&key)?);
         self.world.wait(POLL_BOUND, |_| false);
-        self.write_values(prefix, 1)?;
+        written.extend(self.write_values(MOVED, 1)?);
         self.advance_retention()?;
         if self.map()?.locate(&key).1 == to {
             return Err("a throttled move ended before the removal of its history".to_owned());
@@ -130,7 +167,7 @@ impl OverlapRun {
             })
         };
         // The number of the destination's replicas that store an unchanged key falls only if the copy restarts.
-        let unchanged = value_key(prefix, 1);
+        let unchanged = value_key(MOVED, 1);
         let (copies, has_restarted) = (Cell::new(0), Cell::new(false));
         let has_ended = self.world.wait(MOVE_BOUND, |world| {
             let serving = world.hosts.iter().filter_map(|it| it.alive());
@@ -144,12 +181,19 @@ impl OverlapRun {
         match (has_ended, has_restarted.get()) {
             (_, true) => Err("a throttled move restarted its copy".to_owned()),
             (false, _) => Err("a throttled move is incomplete".to_owned()),
-            (true, false) => Ok(()),
+            (true, false) => Ok(written),
         }
     }
 
-    /// Raises the floor above all earlier writes, and waits until the replicas would have removed unpinned history.
+    /// Compacts all earlier writes, and waits until the replicas would have removed unpinned history.
     fn advance_retention(&mut self) -> OverlapResult {
+        self.compact_by_retention()?;
+        self.world.wait(REMOVAL_BOUND, |_| false);
+        Ok(())
+    }
+
+    /// Raises the floor above all earlier writes, and waits until the collector has compacted them.
+    fn compact_by_retention(&mut self) -> OverlapResult {
         let floor = Revision(self.write(self.in_all_groups(UNWATCHED)?)?);
         let router = self.router()?;
         self.call(async move { router.raise_floor(floor, false, deadline()).await })?;
@@ -161,9 +205,7 @@ impl OverlapRun {
                 Err(error) if matches!(error.reason, Reason::Compacted { .. }) => Ok(()),
                 other => Err(format!("the collector has not compacted: {other:?}")),
             }
-        })?;
-        self.world.wait(REMOVAL_BOUND, |_| false);
-        Ok(())
+        })
     }
 
     /// Writes random values, which compress poorly, and returns the revision of each.
