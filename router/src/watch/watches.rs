@@ -206,12 +206,14 @@ impl Watches {
         let Some(mut opened) = self.open.remove(&watch) else {
             return Ok(());
         };
-        // The events delivered so far have no gap, so the start revision needs no strict check.
+        let (name, after) = ((watch, opened.serial), resume.saturating_sub(1));
         let spec = WatchSpec {
+            // A position beyond the start comes from the router, so the catch-up pins it without a check.
+            from: opened.spec.from.filter(|_| after <= opened.after),
+            // The events delivered so far have no gap, so the start revision needs no strict check.
             strict: false,
             ..opened.spec.clone()
         };
-        let (name, after) = ((watch, opened.serial), resume.saturating_sub(1));
         match &mut opened.open {
             // Only for ranges: a single key is in one group, and its watch is restarted below.
             WatchSources::GroupWatches(known) if spec.by_group && spec.end.is_some() => {
