@@ -136,6 +136,12 @@ pub trait Engine: Reader + Send + Sync + 'static {
     /// every 100 ms.
     fn space(&self) -> SpaceState;
 
+    /// Returns whether deletes of keys must wait until the engine has compacted earlier ones, which take space on a low disk.
+    /// The engine does not refuse them itself, because a replica must apply every committed entry.
+    fn delays_deletes(&self) -> bool {
+        false
+    }
+
     /// Returns the approximate size on disk of each key range, or 0 if unknown. Not for the hot path: each range is
     /// looked up in the file indexes.
     fn sizes(&self, space: Space, ranges: &[Range<Bytes>]) -> Vec<u64> {

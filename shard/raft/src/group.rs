@@ -263,6 +263,11 @@ impl Group {
         reports.summary((self.replica, leader), self.leadership().term, &stored)
     }
 
+    /// Counts a delete in a group whose quorum is low on space. Returns `false` if the delete must wait for a full follower.
+    pub fn admit_delete(&self) -> bool {
+        self.space_reports.admit_delete()
+    }
+
     /// Pauses or resumes replication. A leader calls this with every heartbeat.
     pub(crate) fn review_space(&self) {
         if self.space_reports.any_short() {

@@ -9,7 +9,7 @@
 //!   ([`crate::campaign`]).
 //! - **Replication to a follower** that is `Full` pauses while the quorum has room. The follower keeps the rest of its
 //!   reserve and its process, and catches up later. If the quorum is short too, the follower gets every entry, because
-//!   deletes and compaction need it.
+//!   deletes and compaction need it. The leader then paces deletes, so that the follower can reclaim its space.
 //!
 //! None of this affects safety: to openraft a paused follower is an unreachable one.
 
@@ -29,6 +29,11 @@ use crate::wire;
 
 /// A follower that has not responded for this long does not count towards the quorum.
 const REPORT_LIFETIME: Duration = SLOW_DISK_TIMEOUT;
+/// After a follower has become full, a leader admits a burst of deletes, and then one per interval.
+const DELETE_BURST: u64 = 8;
+const DELETE_INTERVAL: Duration = Duration::from_secs(5);
+/// The pacing ends after this time, because a follower that another program has filled stays full.
+const PACING_MAX: Duration = Duration::from_secs(60);
 
 /// The disk space of a group, as its leader knows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -56,6 +61,9 @@ struct TermReports {
     first_at: Option<Instant>,
     followers: BTreeMap<u64, (SpaceState, Instant)>,
     paused: BTreeSet<u64>,
+    /// The last time at which a follower became full, and the number of deletes that were paced since then.
+    became_full_at: Option<Instant>,
+    paced_deletes: u64,
 }
 
 impl SpaceReports {
@@ -72,9 +80,12 @@ impl SpaceReports {
         reports.enter(term);
         let now = Instant::now();
         reports.first_at.get_or_insert(now);
-        reports.followers.insert(follower, (space, now));
+        let previous = reports.followers.insert(follower, (space, now));
         if space != SpaceState::Full {
             reports.paused.remove(&follower);
+        } else if previous.is_none_or(|(state, _)| state != SpaceState::Full) {
+            reports.became_full_at = Some(now);
+            reports.paced_deletes = 0;
         }
         let mut states = reports.followers.values();
         let any_short = states.any(|(space, _)| *space != SpaceState::Ok);
@@ -90,6 +101,21 @@ impl SpaceReports {
     /// Whether a follower gets no entries and no snapshot.
     pub(crate) fn is_paused(&self, follower: u64) -> bool {
         self.any_short() && self.lock().paused.contains(&follower)
+    }
+
+    /// Counts a delete, unless it must wait for a follower that has recently become full.
+    pub(crate) fn admit_delete(&self) -> bool {
+        let mut reports = self.lock();
+        let is_full = |id: &u64| reports.recent(*id) == Some(SpaceState::Full);
+        let any_full = reports.followers.keys().any(is_full);
+        let elapsed = reports.became_full_at.map_or(PACING_MAX, |at| at.elapsed());
+        if !any_full || elapsed >= PACING_MAX {
+            return true;
+        }
+        let allowed = DELETE_BURST + elapsed.as_secs() / DELETE_INTERVAL.as_secs();
+        let is_admitted = reports.paced_deletes < allowed;
+        reports.paced_deletes += u64::from(is_admitted);
+        is_admitted
     }
 
     pub(crate) fn any_short(&self) -> bool {
@@ -224,6 +250,22 @@ mod tests {
         }
         let joint = [BTreeSet::from([0, 1, 2]), BTreeSet::from([1, 2, 3])];
         assert_eq!(of_quorum(&joint, |id| [OK, OK, LOW, LOW][id as usize]), LOW);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deletes_are_paced_for_a_limited_time_while_a_follower_is_full() {
+        let reports = SpaceReports::default();
+        let admitted = |space: SpaceState| {
+            reports.note(1, 5, space);
+            (0..100).filter(|_| reports.admit_delete()).count()
+        };
+        assert_eq!(admitted(SpaceState::Full), 8);
+        tokio::time::advance(DELETE_INTERVAL).await;
+        assert_eq!(admitted(SpaceState::Full), 1);
+        assert_eq!(admitted(SpaceState::Low), 100);
+        assert_eq!(admitted(SpaceState::Full), 8);
+        tokio::time::advance(PACING_MAX).await;
+        assert_eq!(admitted(SpaceState::Full), 100);
     }
 
     #[tokio::test(start_paused = true)]

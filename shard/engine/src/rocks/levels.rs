@@ -23,6 +23,7 @@ pub(super) struct TableRun {
     pub(super) names: Vec<String>,
     pub(super) tables: Vec<Table>,
     pub(super) bytes: u64,
+    pub(super) entries: u64,
     pub(super) has_tombstones: bool,
     /// The bounds of the keys and the range tombstones, both included.
     pub(super) first: Bytes,
@@ -41,6 +42,7 @@ impl TableRun {
         self.names.extend_from_slice(&other.names);
         self.tables.extend_from_slice(&other.tables);
         self.bytes += other.bytes;
+        self.entries += other.entries;
         self.has_tombstones |= other.has_tombstones;
         self.first = (&self.first).min(&other.first).clone();
         self.last = (&self.last).max(&other.last).clone();
@@ -69,6 +71,7 @@ impl Levels {
             let run = TableRun {
                 names: vec![file.name.clone()],
                 bytes,
+                entries: file.num_entries,
                 has_tombstones: file.num_deletions > 0,
                 first: first.clone(),
                 last: last.clone(),
@@ -168,6 +171,7 @@ mod tests {
             [310, 20, 100, 200, 400, 800]
         );
         assert_eq!(total_bytes(levels.overlapping(6, &[3], &[3])), 600);
+        assert_eq!(levels.overlapping(6, &[3], &[3])[0].entries, 2);
         assert_eq!(levels.below(0, &levels.0[0][0]).0, 5);
         assert_eq!(levels.level0_input_bytes(150), 33);
         assert_eq!(levels.level0_input_bytes(149), 3);

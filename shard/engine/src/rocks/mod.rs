@@ -182,6 +182,10 @@ impl Engine for RocksEngine {
         self.store.space()
     }
 
+    fn delays_deletes(&self) -> bool {
+        self.store.account.delays_deletes()
+    }
+
     fn sizes(&self, space: Space, ranges: &[Range<Bytes>]) -> Vec<u64> {
         self.store.sizes(space, ranges)
     }

@@ -9,7 +9,8 @@ use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use crate::error::{AtPath, Result};
-use crate::{SpaceState, Stats, WriteBatch};
+use crate::keys::state_kind;
+use crate::{Op, Space, SpaceState, Stats, WriteBatch};
 use std::path::{Path, PathBuf};
 use std::sync::{MutexGuard, PoisonError};
 
@@ -68,6 +69,13 @@ impl Balance {
         above(self.reserve_bytes / 2).max(above(self.reserve_bytes / 4) / 2)
     }
 
+    /// The space that deletes may take on a low disk before a sweep has followed them. The rest remains for the sweep, whose
+    /// steps become smaller and more numerous as the space falls.
+    fn delete_room_bytes(&self) -> u64 {
+        let room = (self.available_bytes() / 4).max(self.reserve_bytes / 16);
+        room.max(UNSWEPT_BYTES_MIN)
+    }
+
     /// Leaving the low state requires 25 % more space than entering it.
     fn is_low(&self, was_low: bool) -> bool {
         let margin = if was_low { self.reserve_bytes / 4 } else { 0 };
@@ -106,12 +114,29 @@ pub(super) struct SpaceAccount {
     stale_at_bytes: AtomicU64,
     /// The size of the deferrable batches whose tombstones no sweep has removed yet.
     unswept_bytes: AtomicU64,
+    /// The bytes that deletes of keys have added to a low disk, and that no sweep has followed yet.
+    delete_backlog_bytes: AtomicU64,
     deferrals: AtomicU64,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // No code that can panic runs under these locks.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The bytes that a batch adds if it deletes current keys, whose records it copies to the history.
+fn bytes_added_by_deletes(batch: &WriteBatch) -> u64 {
+    let (mut deletes_keys, mut bytes) = (false, 0);
+    for op in batch.ops() {
+        match op {
+            Op::Put { key, value, .. } => bytes += (key.len() + value.len()) as u64,
+            Op::Delete { space, key } => {
+                deletes_keys |= *space == Space::State && key.get(4) == Some(&state_kind::CURRENT);
+            }
+            Op::DeleteRange { .. } => {}
+        }
+    }
+    if deletes_keys { bytes } else { 0 }
 }
 
 impl SpaceAccount {
@@ -129,6 +154,7 @@ impl SpaceAccount {
             charged_bytes: AtomicU64::new(0),
             stale_at_bytes: AtomicU64::new(0),
             unswept_bytes: AtomicU64::new(0),
+            delete_backlog_bytes: AtomicU64::new(0),
             deferrals: AtomicU64::new(0),
         };
         account.refresh(0);
@@ -161,6 +187,25 @@ impl SpaceAccount {
     pub(super) fn charge(&self, batch: &WriteBatch) {
         let bytes = batch.size_bytes() as u64 * (1 + u64::from(batch.is_logged()));
         self.charged_bytes.fetch_add(bytes, Relaxed);
+        if self.low.load(Relaxed) {
+            let added = bytes_added_by_deletes(batch);
+            self.delete_backlog_bytes.fetch_add(added, Relaxed);
+        }
+    }
+
+    pub(super) fn delete_backlog_bytes(&self) -> u64 {
+        self.delete_backlog_bytes.load(Relaxed)
+    }
+
+    /// Whether further deletes of keys must wait for the end of a sweep.
+    pub(super) fn delays_deletes(&self) -> bool {
+        self.low.load(Relaxed) && self.delete_backlog_bytes() >= self.balance().delete_room_bytes()
+    }
+
+    /// Removes up to `bytes` from the backlog of deletes. Only the reclaiming thread may call this.
+    pub(super) fn release_deletes(&self, bytes: u64) {
+        let released = bytes.min(self.delete_backlog_bytes());
+        self.delete_backlog_bytes.fetch_sub(released, Relaxed);
     }
 
     /// Whether a batch must leave the last free space to votes and purges. A refusal stops only the writing replica, but a
@@ -318,6 +363,28 @@ mod tests {
             assert_eq!(found.map(|bytes| bytes >> 20), rooms, "{it:?}");
         }
         assert!(Balance::of_mib(79, 0).is_low(true) && !Balance::of_mib(80, 0).is_low(true));
+    }
+
+    #[test]
+    fn deletes_on_a_low_disk_wait_for_a_sweep_after_a_quarter_of_the_space() {
+        let directory = tempfile::tempdir().expect("directory");
+        let account = SpaceAccount::new(directory.path(), 64 << 20);
+        account.publish(Balance::of_mib(48, 0), false);
+        let mut batch = WriteBatch::new();
+        batch.put(Space::State, vec![1], vec![0; 4 << 20]);
+        account.charge(&batch);
+        assert_eq!(account.delete_backlog_bytes(), 0);
+
+        batch.delete(Space::State, crate::keys::current(2, 7, b"key"));
+        let delays = [(); 3].map(|()| {
+            account.charge(&batch);
+            account.delays_deletes()
+        });
+        assert_eq!(delays, [false, false, true]);
+        account.release_deletes(4 << 20);
+        assert!(!account.delays_deletes());
+        account.release_deletes(u64::MAX);
+        assert_eq!(account.delete_backlog_bytes(), 0);
     }
 
     #[test]

@@ -318,9 +318,12 @@ impl Log {
         self.written.send_replace(u64::MAX);
     }
 
-    /// The disk space of this node.
+    /// The disk space of this node for its group. A disk on which deletes must wait counts as full.
     pub(crate) fn space(&self) -> SpaceState {
-        self.engine.space()
+        match self.engine.delays_deletes() {
+            true => SpaceState::Full,
+            false => self.engine.space(),
+        }
     }
 
     /// Returns the log size since the last purge, and the index up to which a purge leaves about `kept` bytes.

@@ -139,6 +139,10 @@ impl Engine for Monitored<dyn Engine> {
         self.inner.space()
     }
 
+    fn delays_deletes(&self) -> bool {
+        self.inner.delays_deletes()
+    }
+
     fn sizes(&self, space: Space, ranges: &[Range<Bytes>]) -> Vec<u64> {
         self.inner.sizes(space, ranges)
     }

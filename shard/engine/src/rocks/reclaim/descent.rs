@@ -1,7 +1,7 @@
 //! Compaction in steps of a known size, while RocksDB's own compactions are paused for lack of space.
 //!
 //! A descent moves the tables of a span down to the last level, level by level. The output of a step is at most
-//! its input, so a step starts only if its input fits. Three moves make an input fit:
+//! its input, except in a split by key, so a step starts only if its input fits. Three moves make an input fit:
 //!
 //! - Level 0, whose tables span all keys, *spills* into an empty level instead of merging with an occupied one.
 //! - A table is *split* within its level, so that each part overlaps less of the next level.
@@ -25,6 +25,8 @@ const TABLE_DIVISOR: u64 = 4;
 const TABLE_BYTES_MIN: u64 = 64 << 10;
 /// A split by size cuts only between blocks. A run up to this size may therefore be split into one table per key.
 const KEY_SPLIT_BYTES_MAX: u64 = 64 << 10;
+/// A table of one key takes a whole block of the file system.
+const KEY_TABLE_BYTES: u64 = 4 << 10;
 /// A table with more point tombstones and deleted entries than this does not count as covered.
 const COVERED_ENTRIES_MAX: u64 = 1000;
 /// The number of polls for which a step keeps its loan while scans read its inputs.
@@ -336,7 +338,10 @@ impl<'a> Descent<'a> {
             run.last.clone(),
             table_bytes.is_none(),
         );
-        (run.bytes <= room && self.splits.insert(attempt)).then(|| DescentStep {
+        let key_tables = table_bytes.map_or(run.entries, |_| 0);
+        let needed_bytes = run.bytes + key_tables * KEY_TABLE_BYTES;
+        (needed_bytes <= room && self.splits.insert(attempt)).then(|| DescentStep {
+            needed_bytes,
             table_bytes: table_bytes.map_or(0, |bytes| bytes.max(1)),
             ..self.step(run.clone(), level, room)
         })

@@ -124,6 +124,10 @@ impl Mailbox<ReclaimQueue> {
             drop(queue);
             policy.observe(started.elapsed(), deletions, logged_bytes.swap(0, Relaxed));
             pause = TICK;
+            if !store.is_low() || !steps::is_healthy(store) {
+                // Deletes must not wait for a sweep that may never start.
+                store.account.release_deletes(u64::MAX);
+            }
             for (sweeper, dead_bytes) in sweepers.iter_mut().zip(dead_bytes) {
                 sweeper.observe(dead_bytes);
                 let has_work = sweeper.may_have_work(store) && steps::is_healthy(store);

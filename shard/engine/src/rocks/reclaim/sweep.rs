@@ -42,6 +42,8 @@ struct Sweep {
     started: Duration,
     /// Whether the tombstones in the memtables have reached a table, without which the sweep cannot remove them.
     is_flushed: bool,
+    /// The account's backlog of deletes at the start.
+    delete_backlog_bytes: u64,
     is_complete: bool,
 }
 
@@ -122,11 +124,15 @@ impl Sweeper {
         let headroom = store.account.balance().headroom_bytes();
         match self.space {
             Space::Log => self.dead_bytes > 0,
-            Space::State => self.dead_bytes > headroom || store.account.awaits_sweep(),
+            Space::State => {
+                let is_awaited = store.account.awaits_sweep() || store.account.delays_deletes();
+                self.dead_bytes > headroom || is_awaited
+            }
         }
     }
 
     fn start(&mut self, store: &RocksStore, now: Duration) -> Result<()> {
+        let delete_backlog_bytes = store.account.delete_backlog_bytes();
         // Only a flush of both spaces deletes the WAL.
         let mut is_flushed = false;
         for space in Space::ALL {
@@ -137,6 +143,7 @@ impl Sweeper {
             rest: KeySpan::all(),
             started: now,
             is_flushed,
+            delete_backlog_bytes,
             is_complete: true,
         });
         Ok(())
@@ -144,6 +151,11 @@ impl Sweeper {
 
     fn finish(&mut self, store: &RocksStore, now: Duration, is_complete: bool) {
         let sweep = self.running.take();
+        if self.space == Space::State {
+            // An incomplete sweep also releases its backlog, because only further deletes may be able to free space.
+            let backlog = sweep.as_ref().map(|it| it.delete_backlog_bytes);
+            store.account.release_deletes(backlog.unwrap_or(u64::MAX));
+        }
         let (started, is_flushed) = sweep.map_or((now, false), |it| (it.started, it.is_flushed));
         let factor = if store.is_low() { 0 } else { PAUSE_FACTOR };
         let pause_min = if is_complete { PAUSE_MIN } else { RETRY_AFTER };
