@@ -142,6 +142,11 @@ pub trait Engine: Reader + Send + Sync + 'static {
         false
     }
 
+    /// Returns the rate at which a follower may append large entries, or `None` if the disk has ample space. The call is cheap.
+    fn append_bytes_per_second(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the approximate size on disk of each key range, or 0 if unknown. Not for the hot path: each range is
     /// looked up in the file indexes.
     fn sizes(&self, space: Space, ranges: &[Range<Bytes>]) -> Vec<u64> {

@@ -6,7 +6,8 @@
 //! - Memtables, the WAL and compactions shrink with the headroom.
 //! - Automatic compactions pause while the largest ones that can run together exceed the headroom. `reclaim` then compacts
 //!   in steps of a known size.
-//! - Automatic flushes pause, through raised limits, while the memtables do not fit. Only another program can cause that.
+//! - Automatic flushes pause, through raised limits, while the memtables do not fit. Large writes to a low disk wait for a
+//!   flush before that point, so the usual cause is another program.
 
 use super::levels::Levels;
 use super::native;

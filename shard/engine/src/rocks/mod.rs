@@ -186,6 +186,10 @@ impl Engine for RocksEngine {
         self.store.account.delays_deletes()
     }
 
+    fn append_bytes_per_second(&self) -> Option<u64> {
+        self.store.account.balance().append_bytes_per_second()
+    }
+
     fn sizes(&self, space: Space, ranges: &[Range<Bytes>]) -> Vec<u64> {
         self.store.sizes(space, ranges)
     }

@@ -62,6 +62,14 @@ impl Balance {
         free.saturating_sub(kept).max(free.min(quarter) / 2)
     }
 
+    /// The rate of a follower's large appends, or `None` if space is ample. On a low disk, the entries of the few seconds until
+    /// a purge and a sweep take less than half of the available space.
+    pub(super) fn append_bytes_per_second(&self) -> Option<u64> {
+        let headroom = self.headroom_bytes();
+        let base = (self.available_bytes() / 8).max(self.reserve_bytes / 32);
+        (headroom / 8 < self.reserve_bytes).then_some(base + headroom)
+    }
+
     /// The space for an incoming snapshot. It includes a part of the reserve, because the snapshot may replace a larger state.
     fn bulk_room_bytes(&self) -> u64 {
         let used = self.unflushed_bytes + self.promised_bytes;
@@ -363,6 +371,13 @@ mod tests {
             assert_eq!(found.map(|bytes| bytes >> 20), rooms, "{it:?}");
         }
         assert!(Balance::of_mib(79, 0).is_low(true) && !Balance::of_mib(80, 0).is_low(true));
+    }
+
+    #[test]
+    fn the_rate_of_appends_follows_the_available_space() {
+        let rate = |free| Balance::of_mib(free, 8).append_bytes_per_second();
+        let rates = [600, 168, 72, 12].map(|free| rate(free).map(|bytes| bytes >> 20));
+        assert_eq!(rates, [None, Some(100), Some(8), Some(2)]);
     }
 
     #[test]

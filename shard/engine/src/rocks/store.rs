@@ -30,6 +30,8 @@ const STATE: &str = "state";
 const DEFAULT: &str = "default";
 /// The maximum number of memtables in all column families, including those waiting to be flushed.
 const MEMTABLES_MAX: u64 = 8;
+/// A smaller batch never waits for a flush on a low disk.
+const LARGE_BATCH_BYTES_MIN: u64 = 32 << 10;
 /// The delay between attempts of a stalled write.
 const STALL_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -181,6 +183,7 @@ impl RocksStore {
     pub(super) fn write(&self, batch: &WriteBatch) -> Result<()> {
         self.check_poison()?;
         self.admit(batch)?;
+        self.keep_memtables_flushable(batch.size_bytes() as u64);
         let _indexed_write = self.live_keys.begin_write(batch);
         // A synced write would block RocksDB's write queue, and with it all other groups' applies, for an fsync.
         let mut options = WriteOptions::default();
@@ -213,6 +216,25 @@ impl RocksStore {
         }
         self.account.charge(batch);
         Ok(())
+    }
+
+    /// Flushes the memtables of a low disk before a large batch makes them exceed the room for a flush. Beyond that room,
+    /// automatic flushes pause, and the log cannot be purged.
+    fn keep_memtables_flushable(&self, batch_bytes: u64) {
+        if batch_bytes < LARGE_BATCH_BYTES_MIN || !self.is_low() {
+            return;
+        }
+        crate::run_in_place(|| {
+            self.refresh_space();
+            let balance = self.account.balance();
+            if balance.unflushed_bytes + batch_bytes > balance.flush_room_bytes() {
+                // The state comes first, because a purge depends on it.
+                for space in [Space::State, Space::Log] {
+                    // A failed flush also fails the write that follows, which reports the error.
+                    _ = self.flush_if_it_fits(space);
+                }
+            }
+        });
     }
 
     /// Converts an error of RocksDB, and records it if it is corruption.

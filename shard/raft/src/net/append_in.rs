@@ -13,6 +13,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::append_pace::AppendPace;
 use super::receive::{ReplicaReceiver, append_response, reply};
 use super::send::APPENDS_IN_FLIGHT_MAX;
 use crate::types::TypeConfig;
@@ -29,7 +30,12 @@ pub(super) struct AppendStream {
 }
 
 impl AppendStream {
-    pub(super) fn start(replica: Arc<ReplicaReceiver>, link: Arc<Link>, id: u64) -> AppendStream {
+    pub(super) fn start(
+        replica: Arc<ReplicaReceiver>,
+        link: Arc<Link>,
+        id: u64,
+        pace: Arc<AppendPace>,
+    ) -> AppendStream {
         let (requests, queue) = mpsc::channel(4 * APPENDS_IN_FLIGHT_MAX);
         let (pending, mut frame_ids) = mpsc::unbounded_channel();
         let cancel = CancellationToken::new();
@@ -45,7 +51,7 @@ impl AppendStream {
                 biased;
                 () = cancel.cancelled() => {}
                 () = link.gone() => {}
-                () = serve(&replica, &link, queue, &mut frame_ids) => {}
+                () = serve(&replica, &link, pace, queue, &mut frame_ids) => {}
             }
             // A late frame of an older stream can end a stream that the leader still uses.
             frame_ids.close();
@@ -72,6 +78,7 @@ impl AppendStream {
 async fn serve(
     replica: &Arc<ReplicaReceiver>,
     link: &Link,
+    pace: Arc<AppendPace>,
     mut queue: mpsc::Receiver<AppendEntriesRequest<TypeConfig>>,
     frame_ids: &mut mpsc::UnboundedReceiver<u64>,
 ) {
@@ -82,8 +89,16 @@ async fn serve(
     if queued.await.is_err() || barrier.await.is_err() {
         return;
     }
-    let receiver = replica.clone();
+    let (receiver, log) = (replica.clone(), replica.log.clone());
+    let paced = move |request: AppendEntriesRequest<TypeConfig>| {
+        let (pace, log) = (pace.clone(), log.clone());
+        async move {
+            pace.admit(&log, &request.entries).await;
+            request
+        }
+    };
     let requests = futures::stream::poll_fn(move |context| queue.poll_recv(context))
+        .then(paced)
         .take_while(move |request| std::future::ready(receiver.admits_append(request)));
     let mut results = std::pin::pin!(replica.raft.stream_append(requests));
     while let Some(Ok(result)) = results.next().await {

@@ -135,7 +135,7 @@ impl<S: Stream<Item = Append> + Unpin> CommitPace<S> {
     }
 }
 
-fn command_bytes(entry: &Entry) -> usize {
+pub(super) fn command_bytes(entry: &Entry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(command) => command.0.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,

@@ -3,6 +3,7 @@
 mod acked;
 mod admission;
 mod append_in;
+mod append_pace;
 mod ballot;
 mod blank;
 mod commit_pace;

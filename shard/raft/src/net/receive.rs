@@ -16,6 +16,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::append_in::AppendStream;
+use super::append_pace::AppendPace;
 use super::send::APPENDS_IN_FLIGHT_MAX;
 use super::snapshot_in::Staging;
 use crate::campaign::LeaderContact;
@@ -112,6 +113,7 @@ impl ReplicaReceiver {
 pub struct Inbox {
     engine: Arc<dyn Engine>,
     places: Arc<Places>,
+    append_pace: Arc<AppendPace>,
     replicas: RwLock<HashMap<(u32, u64), Arc<ReplicaReceiver>>>,
 }
 
@@ -120,6 +122,7 @@ impl Inbox {
         Inbox {
             engine,
             places,
+            append_pace: Arc::default(),
             replicas: RwLock::new(HashMap::new()),
         }
     }
@@ -162,7 +165,8 @@ impl Inbox {
         let mut appends = replica.appends.lock().expect("the mutex is not poisoned");
         if appends.get(&link.id()).is_none_or(|open| open.id != stream) {
             appends.retain(|_, open| !open.link.is_gone());
-            let successor = AppendStream::start(replica.clone(), link.clone(), stream);
+            let pace = self.append_pace.clone();
+            let successor = AppendStream::start(replica.clone(), link.clone(), stream, pace);
             appends.insert(link.id(), successor);
         }
         appends[&link.id()].push(frame.id, append_request(request));

@@ -143,6 +143,10 @@ impl Engine for Monitored<dyn Engine> {
         self.inner.delays_deletes()
     }
 
+    fn append_bytes_per_second(&self) -> Option<u64> {
+        self.inner.append_bytes_per_second()
+    }
+
     fn sizes(&self, space: Space, ranges: &[Range<Bytes>]) -> Vec<u64> {
         self.inner.sizes(space, ranges)
     }
