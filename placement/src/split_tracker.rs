@@ -7,7 +7,7 @@ use std::time::Duration;
 use caucus_api::placement::{DirectorySamples, GroupSamples, KeySample};
 use caucus_ring::{
     ALL_SPLIT_RANGES_MAX, ClusterMap, GroupId, SPLIT_DIRECTORIES_MAX, SplitDirectory, SplitMode,
-    SplitRange, VnodeSet, check_split,
+    SplitRange, Vnode, VnodeSet, check_split,
 };
 
 use crate::catalog::{Catalog, Command, SplitCommand, SplitTarget};
@@ -119,7 +119,14 @@ impl SplitTracker {
     }
 
     /// Estimates the bytes of each remaining move of a split or merge. Directories without size samples are small.
-    pub(crate) fn move_bytes(&self, map: &ClusterMap) -> RangeMoveBytes {
+    ///
+    /// The samples cover only live keys, but a move also copies their history. `stored_bytes` returns the size of a group's
+    /// part of a vnode with its history, which is assumed to be spread like the live keys.
+    pub(crate) fn move_bytes(
+        &self,
+        map: &ClusterMap,
+        stored_bytes: impl Fn(Vnode, GroupId) -> u64,
+    ) -> RangeMoveBytes {
         let mut estimates = RangeMoveBytes::new();
         for directory in map
             .splits()
@@ -132,7 +139,10 @@ impl SplitTracker {
             for (groups, keys) in directory.remaining_moves(map.owner(vnode)) {
                 let moving = sizes.iter().filter(|it| keys.contains(vnode, &it.key));
                 let bytes: f64 = moving.map(|sample| sample.weight).sum();
-                estimates.insert((prefix.clone(), groups), bytes as u64);
+                let source = sizes.iter().filter(|it| map.locate(&it.key).1 == groups.0);
+                let source_bytes: f64 = source.map(|sample| sample.weight).sum();
+                let factor = stored_bytes(vnode, groups.0) as f64 / source_bytes.max(1.0);
+                estimates.insert((prefix.clone(), groups), (bytes * factor.max(1.0)) as u64);
             }
         }
         estimates

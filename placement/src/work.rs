@@ -149,7 +149,11 @@ impl LoadTracker {
         };
         let splits = self.splits.propose(catalog, map, conditions, now);
         health.from_samples.extend(splits);
-        health.move_bytes = self.splits.move_bytes(map);
+        health.move_bytes = self.splits.move_bytes(map, |vnode, group| {
+            let part = self.vnodes.get(&(vnode, group.0));
+            let known = part.or_else(|| self.vnodes.get(&(vnode, 0)));
+            known.map_or(0, |it| it.now.bytes)
+        });
         let (mut whole, mut ranges) = (BTreeMap::new(), Vec::new());
         for ((vnode, group), known) in &self.vnodes {
             match group {

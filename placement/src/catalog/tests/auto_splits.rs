@@ -216,7 +216,11 @@ fn slow_split_keeps_its_target_and_starts_with_the_smallest_move() {
     cluster.is_moving = false;
     assert_eq!((cluster.run(40), cluster.run(600)), (1, 0));
     let catalog = &cluster.catalog;
-    let mut bytes = cluster.tracker.move_bytes(&catalog.cluster_map().unwrap());
+    let map = catalog.cluster_map().unwrap();
+    let with_history = cluster.tracker.move_bytes(&map, |_, _| 20_000_000_000);
+    let is_quarter = |bytes: &u64| bytes.abs_diff(5_000_000_000) < 1_000_000_000;
+    assert!(!with_history.is_empty() && with_history.values().all(is_quarter));
+    let mut bytes = cluster.tracker.move_bytes(&map, |_, _| 0);
     assert!(
         bytes
             .values()
