@@ -256,8 +256,9 @@ fn keepalives_continue_while_one_group_is_unavailable() {
     let leases = run(async {
         let mut client = LeaseClient::new(node(&cluster, 1));
         let mut leases = Vec::new();
-        for _ in 0..40 {
-            let mut grant = tonic::Request::new(LeaseGrantRequest { ttl: 3600, id: 0 });
+        // Generated IDs would avoid a group whose first election the placement leader has not seen yet.
+        for id in 1..=40 {
+            let mut grant = tonic::Request::new(LeaseGrantRequest { ttl: 3600, id });
             // The short default timeout is meant only for the keepalives.
             grant.set_timeout(LIMIT);
             let granted = client.lease_grant(grant).await.expect("a lease");
