@@ -13,8 +13,6 @@ pub(crate) enum Command {
     /// A group watch requests a progress notification at a granted revision.
     Reach(GroupWatchId, u64),
     Advance(FrontierRequest),
-    /// A merger is running out of credits, so progress requests must not wait for the group's next event.
-    Expedite,
     Remove(GroupWatchId),
 }
 

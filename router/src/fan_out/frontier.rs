@@ -66,7 +66,6 @@ impl SharedFrontiers {
             requested: 0,
             interval,
             next_round_at: Instant::now(),
-            is_expedited: false,
         };
         tokio::spawn(frontier.run(demands));
         sender
@@ -87,8 +86,6 @@ struct SharedFrontier {
     /// The minimum time between the starts of two rounds.
     interval: Duration,
     next_round_at: Instant,
-    /// Whether the lagging groups have received [`Command::Expedite`] since the last round started.
-    is_expedited: bool,
 }
 
 impl SharedFrontier {
@@ -115,7 +112,6 @@ impl SharedFrontier {
                 continue;
             }
             (self.requested, self.next_round_at) = (self.target, Instant::now() + self.interval);
-            self.is_expedited = false;
             for (known, group) in self.frontiers.range(..(self.target, 0)) {
                 let request = FrontierRequest {
                     known: *known,
@@ -132,12 +128,6 @@ impl SharedFrontier {
         self.target = self.target.max(demand.target);
         if demand.is_urgent && demand.target > self.requested {
             self.next_round_at = Instant::now();
-        }
-        if demand.is_urgent && !std::mem::replace(&mut self.is_expedited, true) {
-            for (_, group) in self.frontiers.range(..(self.target, 0)) {
-                // A closed channel means that the router is shutting down.
-                _ = self.followers[group].send(Command::Expedite);
-            }
         }
         if let Some((revision, waiter)) = demand.waiter {
             self.arrivals += 1;

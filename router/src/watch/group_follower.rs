@@ -17,7 +17,6 @@ use super::progress_requests::ProgressRequests;
 use crate::fan_out::event::GroupWatchEnd;
 use crate::fan_out::group_watches::read_ahead::ReadAhead;
 use crate::fan_out::group_watches::{GroupWatchId, GroupWatchSpec, GroupWatches, SPAN_UPDATES_MAX};
-use crate::fan_out::pacing::EventRate;
 use crate::fan_out::sender::{CREDIT_BYTES, MergeSignal};
 use crate::fan_out::{Command, GroupFollowers, Promoted};
 use crate::router::WeakRouter;
@@ -61,7 +60,6 @@ impl GroupFollowers {
             wanted: None,
             not_before: Instant::now(),
             paced_from: None,
-            event_rate: EventRate::default(),
             move_backoff: Backoff::gradual(MOVE_PAUSE_MIN, PAUSE),
             promoting: Vec::new(),
             unregistered: BTreeMap::new(),
@@ -111,7 +109,6 @@ struct GroupFollower {
     not_before: Instant,
     /// The time of the last request, or `None` after a large response, which more events are likely to follow.
     paced_from: Option<Instant>,
-    event_rate: EventRate,
     move_backoff: Backoff,
     promoting: Vec<Promoting>,
     /// The promotions that wait for the leader.
@@ -141,8 +138,7 @@ impl GroupFollower {
             let Some(router) = self.router.upgrade() else {
                 return;
             };
-            let deferred_until = self.reach_deferred_until();
-            self.send_follow(&router, deferred_until.is_some());
+            self.send_follow(&router);
             self.review_progress(&router);
             // The request registers new group watches with the leader. Those already at the follower's position need
             // not wait for the response, which may take long.
@@ -150,7 +146,7 @@ impl GroupFollower {
             // The router is held only while a request is in flight, so that an unused router can be dropped.
             let router = (!self.pending_follows.is_empty()).then_some(router);
             let pauses = !self.group_watches.is_empty() && router.is_none();
-            let wake_at = deferred_until.unwrap_or_else(|| self.next_request_at());
+            let not_before = self.next_request_at();
             tokio::select! {
                 command = commands.recv() => {
                     let Some(command) = command else { return };
@@ -168,7 +164,7 @@ impl GroupFollower {
                         Err(error) => self.failed(error),
                     }
                 }
-                () = sleep_until(wake_at), if pauses || deferred_until.is_some() => {}
+                () = sleep_until(not_before), if pauses => {}
             }
             self.promote();
         }
@@ -227,7 +223,6 @@ impl GroupFollower {
                     .request_ahead(group_watch, revision, position);
             }
             Command::Advance(request) => self.reaching.add_frontier(request),
-            Command::Expedite => self.event_rate = EventRate::default(),
             Command::Remove(group_watch) => {
                 if let Some(spec) = self.group_watches.remove(group_watch) {
                     spec.sender.close();
@@ -249,7 +244,7 @@ impl GroupFollower {
     }
 
     /// Sends the next follow request, if one is needed.
-    fn send_follow(&mut self, router: &Router, defers_reach: bool) {
+    fn send_follow(&mut self, router: &Router) {
         self.follow_rules(router.rules_version());
         if self.group_watches.is_empty() {
             // The leader will drop this router's session. No events are needed until the next watch is added.
@@ -266,8 +261,7 @@ impl GroupFollower {
             return self.begin(router);
         }
         let reach = self.reach();
-        let has_new_reach = reach > self.requested_reach && !defers_reach;
-        let has_updates = self.group_watches.has_unsent() || has_new_reach;
+        let has_updates = self.group_watches.has_unsent() || reach > self.requested_reach;
         match self.pending_follows.len() {
             0 => {}
             1 if has_updates && self.position.is_some() => {}
@@ -290,16 +284,6 @@ impl GroupFollower {
         let paced_from = self.paced_from.filter(|_| is_plain_poll);
         let paced = paced_from.map(|sent| sent + self.group_watches.poll_interval());
         paced.map_or(self.not_before, |paced| paced.max(self.not_before))
-    }
-
-    /// Returns the time until which the request of a shared frontier waits for the response to the pending poll. The next
-    /// event of a busy group usually passes the target, which saves a second poll and a leadership confirmation.
-    fn reach_deferred_until(&self) -> Option<Instant> {
-        let may_defer = self.pending_follows.len() == 1
-            && self.reach() > self.requested_reach
-            && !self.reaching.has_watch_requests();
-        let expected_by = self.event_rate.next_expected_by();
-        expected_by.filter(|by| may_defer && Instant::now() < *by)
     }
 
     /// Returns the highest requested progress revision above the position, or 0.
@@ -390,9 +374,6 @@ impl GroupFollower {
         }
         // The leader's session may have started below the frontier.
         response.events.retain(|event| event.revision > before);
-        if !response.events.is_empty() {
-            self.event_rate.record(Instant::now());
-        }
         let sizes = response.events.iter().map(|event| event.size());
         if sizes.sum::<usize>() >= CREDIT_BYTES {
             self.paced_from = None;

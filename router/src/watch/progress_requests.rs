@@ -36,11 +36,6 @@ impl ProgressRequests {
         self.of_watches.clear();
     }
 
-    /// Whether a group watch has a request of its own, apart from those of shared frontiers.
-    pub(super) fn has_watch_requests(&self) -> bool {
-        !self.of_watches.is_empty()
-    }
-
     pub(super) fn highest(&self) -> Option<u64> {
         let of_watches = self.of_watches.last().map(|(revision, _)| *revision);
         of_watches.max(self.of_frontiers.iter().map(|it| it.target).max())
