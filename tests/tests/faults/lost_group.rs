@@ -236,7 +236,7 @@ fn move_replicas(address: &str, group: u64, nodes: [u64; 3]) {
     let new = BTreeSet::from(nodes);
     for (from, to) in old.difference(&new).zip(new.difference(&old)) {
         let command = format!("group move-replica {group} --from {from} --to {to} --wait");
-        // A new group serves requests before the catalog records its start, and refuses membership changes until then.
+        // The cluster is healthy before the catalog records the start of a group, and refuses membership changes until then.
         wait_until("a replica move", LIMIT, || {
             let finished = run_at(&format!("http://{address}"), command.as_str());
             let is_starting = finished.stderr.contains("in_progress");

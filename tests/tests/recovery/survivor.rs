@@ -97,10 +97,11 @@ fn restarted_nodes_serve_serializable_reads_with_the_last_known_accounts() {
     site.await_ready(4);
     // Node 4 has a replica of every data group, and none of the placement group.
     for group in 1..=3 {
-        site.run(&format!(
-            "group move-replica {group} --from 3 --to 4 --wait"
-        ))
-        .succeeds();
+        // A group refuses membership changes until the catalog records its start.
+        let command = format!("group move-replica {group} --from 3 --to 4 --wait");
+        wait_until("a replica move", LIMIT, || {
+            site.run(&command).code == Some(0)
+        });
     }
     site.run("role set reader --read /app/").succeeds();
     site.run("user set ann --roles reader --new-password one")
