@@ -1,7 +1,7 @@
 //! Applies commands: the only way to modify the catalog.
 
 use caucus_accounts::RoleFormat;
-use caucus_ring::FormatLevel;
+use caucus_ring::{FormatLevel, PlannedMove};
 
 use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
@@ -84,6 +84,14 @@ impl Catalog {
     /// Returns the reason why the catalog would reject a command.
     pub(crate) fn refusal(&self, command: &Command) -> Option<Refusal> {
         self.clone().apply(command.clone()).answer.err()
+    }
+
+    /// Returns the catalog as it would be after these moves, which must be valid and must not have started. Only forecasts use it.
+    pub(crate) fn with_completed_moves(mut self, planned: &[PlannedMove]) -> Catalog {
+        if let Ok((_, change)) = self.on_cluster(|c| moves::complete(c, planned)) {
+            self.record(change);
+        }
+        self
     }
 
     /// The only place where the epoch advances.

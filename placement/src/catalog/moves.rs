@@ -106,6 +106,17 @@ pub(super) fn step(cluster: &mut CatalogCluster, number: u64, step: MoveStep) ->
     Ok((CommandOutput::MoveStatus(state), change))
 }
 
+/// Assigns the keys of planned moves to their destinations, as if each move had started, flipped and ended.
+pub(super) fn complete(cluster: &mut CatalogCluster, planned: &[PlannedMove]) -> HandlerResult {
+    for step in planned {
+        let mut parts = cluster.partition(&step.vnodes.clone().into());
+        if let Some(keys) = parts.remove(&step.from) {
+            own(cluster, step.to, &keys);
+        }
+    }
+    Ok((CommandOutput::Done, Change::Map))
+}
+
 fn own(cluster: &mut CatalogCluster, group: GroupId, keys: &VnodeRanges) {
     let homes = keys.homes();
     for directory in &mut cluster.splits.directories {

@@ -18,7 +18,7 @@ const PLANS_MAX: usize = 20;
 impl Placement {
     pub(super) fn forecast(&self, term: u64) -> OperationResult {
         let (catalog, health) = self.adjusted_health(term);
-        let forecast = scheduler::forecast(&catalog, &health, self.limits);
+        let forecast = scheduler::forecast_until(&catalog, &health, self.limits, &|| false);
         OperationResult {
             detail: forecast.waits_for.unwrap_or_default(),
             ..self.describe_plan(&catalog, &health, &forecast.steps)
@@ -120,7 +120,7 @@ fn prepare(
 ) -> OperatorResult<(PlanSteps, Option<Command>)> {
     let (pending, now) = (catalog.pending(), catalog.epoch());
     let has_plans = pending.supports(FormatLevel::Release0_5);
-    let forecast = || scheduler::forecast(catalog, health, limits).steps;
+    let forecast = || scheduler::forecast_until(catalog, health, limits, &|| false).steps;
     let (epoch, mut steps) = match request.epoch {
         0 if has_plans => (now, forecast()),
         0 => (

@@ -1,8 +1,9 @@
 //! Predicts the automatic changes before they happen.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 
-use caucus_ring::{FormatLevel, GroupId, PlannedMove, Vnode, VnodeSet};
+use caucus_ring::{FormatLevel, GroupId, GroupState, PlannedMove, Vnode, VnodeSet};
 
 use super::{Constraints, Decision, Health, Hold, Policy, Timers, admit, proposals};
 use crate::catalog::{
@@ -42,8 +43,19 @@ fn is_forecast(policy: Policy, scales_groups: bool) -> bool {
     }
 }
 
-/// Simulates repairs and the scheduler without changing the catalog, as if nothing held the proposals back.
+#[cfg(test)]
 pub(crate) fn forecast(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Forecast {
+    forecast_until(catalog, health, limits, &|| false)
+}
+
+/// Simulates repairs and the scheduler without changing the catalog, as if nothing held the proposals back. Every planning
+/// step checks `is_cancelled` first, and the result of a cancelled forecast is incomplete.
+pub(crate) fn forecast_until(
+    catalog: &Catalog,
+    health: &Health,
+    limits: PlannerLimits,
+    is_cancelled: &dyn Fn() -> bool,
+) -> Forecast {
     let mut unhindered = Health {
         usable: health.usable.clone(),
         dead: health.dead.clone(),
@@ -66,12 +78,12 @@ pub(crate) fn forecast(catalog: &Catalog, health: &Health, limits: PlannerLimits
     unhindered.weights.colocated.union_with(&moving);
     // The changes that are due precede those that wait for a timer.
     let (mut future, mut steps) = (start.clone(), PlanSteps::default());
-    simulate(&mut future, &unhindered, limits, &mut steps);
+    simulate(&mut future, &unhindered, limits, &mut steps, is_cancelled);
     unhindered.timers = Timers::ignored();
     if let Some(manual) = catalog.manual_placement() {
         future.apply(Command::Plans(PlanCommand::Release(manual.plan)));
     }
-    simulate(&mut future, &unhindered, limits, &mut steps);
+    simulate(&mut future, &unhindered, limits, &mut steps, is_cancelled);
     steps.moves = net_moves(&start, &future, &moving);
     steps.has_range_moves = catalog.has_range_moves();
     let kept = Vec::from_iter(planner::receiving_groups(&future));
@@ -96,30 +108,94 @@ pub(crate) fn forecast(catalog: &Catalog, health: &Health, limits: PlannerLimits
 }
 
 /// Runs the controller until it is idle, and records its new groups and membership changes.
-fn simulate(future: &mut Catalog, health: &Health, limits: PlannerLimits, steps: &mut PlanSteps) {
-    let scales_groups = limits.is_auto && future.pending().supports(FormatLevel::Release0_5);
+///
+/// `health` has no outage, dispute or disk limit, so admission treats all vnode moves of a policy alike. Once it admits one of
+/// them, the others complete without further rounds.
+fn simulate(
+    future: &mut Catalog,
+    health: &Health,
+    limits: PlannerLimits,
+    steps: &mut PlanSteps,
+    is_cancelled: &dyn Fn() -> bool,
+) {
+    let mut scales_groups = limits.is_auto && future.pending().supports(FormatLevel::Release0_5);
     let repair = |it: &Catalog| super::repair(it, health, limits);
-    for _ in 0..PLAN_STEPS_MAX / 2 {
-        let next = repair(future).or_else(|| {
-            let constraints = Constraints::new(future, health, PlannerLimits::default());
-            let decisions = decisions(future, health, &constraints, scales_groups);
-            decisions.iter().find_map(Decision::command).cloned()
-        });
-        let Some(command) = next else { return };
-        if future.apply(command.clone()).answer.is_err() {
-            return;
-        }
-        if let Command::ChangeReplicas(change) = command {
-            steps.replicas.push(change);
-        } else if let Command::ScaleGroups(ScaleGroups::Add(groups)) = command {
-            for group in groups {
-                let nodes = group.replicas.iter().map(|it| it.node).collect();
-                steps.new_groups.push((group.id, nodes));
+    for _ in (0..PLAN_STEPS_MAX / 2).take_while(|_| !is_cancelled()) {
+        let next = match repair(future) {
+            Some(command) => Some((Policy::Repair, command)),
+            None => first_admitted(future, health, &mut scales_groups),
+        };
+        match next {
+            None => return,
+            Some((Policy::PlannedMoves, _)) => {
+                let queue = future.pending().planned;
+                *future = take(future).with_completed_moves(&queue);
+            }
+            Some((Policy::EmptyGroup, Command::BeginMove(first))) => {
+                empty_group(future, health, first.from, is_cancelled);
+            }
+            Some((_, command)) => {
+                if future.apply(command.clone()).answer.is_err() {
+                    return;
+                }
+                record(command, steps);
             }
         }
         // Repairs run concurrently, which affects their destinations.
         if repair(future).is_none() {
-            *future = settled(future);
+            settle(future);
+        }
+    }
+}
+
+/// Returns the scheduler's next command. Clears `scales_groups` if a change of the number of groups waits for its delay,
+/// because no time passes in a simulation.
+fn first_admitted(
+    future: &Catalog,
+    health: &Health,
+    scales_groups: &mut bool,
+) -> Option<(Policy, Command)> {
+    let constraints = Constraints::new(future, health, PlannerLimits::default());
+    for (first, stage) in proposals::STAGES {
+        if !is_forecast(first, *scales_groups) {
+            continue;
+        }
+        for decision in admit(stage(future, health), &constraints) {
+            if let Some(command) = decision.command() {
+                return Some((decision.proposal.policy, command.clone()));
+            }
+            if first == Policy::AddGroups && matches!(decision.hold, Some(Hold::Delay(_))) {
+                *scales_groups = false;
+            }
+        }
+    }
+    None
+}
+
+/// Moves all vnodes out of a group that is being removed.
+fn empty_group(
+    future: &mut Catalog,
+    health: &Health,
+    group: GroupId,
+    is_cancelled: &dyn Fn() -> bool,
+) {
+    for _ in (0..future.owners().len()).take_while(|_| !is_cancelled()) {
+        let mut moves = planner::empty_groups(future, &health.weights, &health.unready);
+        moves.retain(|it| it.from == group);
+        if moves.is_empty() {
+            return;
+        }
+        *future = take(future).with_completed_moves(&moves);
+    }
+}
+
+fn record(command: Command, steps: &mut PlanSteps) {
+    if let Command::ChangeReplicas(change) = command {
+        steps.replicas.push(change);
+    } else if let Command::ScaleGroups(ScaleGroups::Add(groups)) = command {
+        for group in groups {
+            let nodes = group.replicas.iter().map(|it| it.node).collect();
+            steps.new_groups.push((group.id, nodes));
         }
     }
 }
@@ -151,7 +227,12 @@ fn decisions(
 /// Returns the catalog as it would be with all changes in progress completed and nothing blocking new ones.
 pub(super) fn settled(catalog: &Catalog) -> Catalog {
     let mut future = catalog.clone();
-    let pending = catalog.pending();
+    settle(&mut future);
+    future
+}
+
+fn settle(future: &mut Catalog) {
+    let pending = future.pending();
     let replicas = pending.replicas.iter().map(|(group, change)| {
         let number = change.number;
         Command::EndReplicas(ChangeId {
@@ -162,8 +243,8 @@ pub(super) fn settled(catalog: &Catalog) -> Catalog {
     let moves = pending.moves.keys().flat_map(|number| {
         [MoveStep::Flip, MoveStep::End].map(|step| Command::StepMove(*number, step))
     });
-    let groups: Vec<GroupId> = catalog.groups().map(|group| group.id).collect();
-    let begun = groups.into_iter().map(Command::ActivateGroup);
+    let starting = future.groups().filter(|it| it.state != GroupState::Active);
+    let begun = Vec::from_iter(starting.map(|it| Command::ActivateGroup(it.id)));
     let free = [
         Command::RaiseLevel(FormatLevel::Moves.number()),
         Command::Pause(false),
@@ -181,5 +262,4 @@ pub(super) fn settled(catalog: &Catalog) -> Catalog {
         let epoch = future.epoch();
         future.apply(Command::RetireGroup(RetireGroup { group, epoch }));
     }
-    future
 }

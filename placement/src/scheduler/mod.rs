@@ -21,9 +21,9 @@ mod timers;
 
 pub(crate) use admission::{Constraints, Decision, admit};
 pub(crate) use fitness::NodeImpairment;
+pub(crate) use forecast::forecast_until;
 #[cfg(test)]
-pub(crate) use forecast::Forecast;
-pub(crate) use forecast::forecast;
+pub(crate) use forecast::{Forecast, forecast};
 pub(crate) use health::{Health, RangeMoveBytes};
 pub(crate) use hold::Hold;
 pub(crate) use policy::{Action, Policy, Proposal};
@@ -44,6 +44,8 @@ pub(crate) fn schedule(catalog: &Catalog, health: &Health, limits: PlannerLimits
 
 #[cfg(test)]
 mod convergence_tests;
+#[cfg(test)]
+mod forecast_tests;
 #[cfg(test)]
 mod plan_tests;
 #[cfg(test)]

@@ -109,6 +109,17 @@ fn a_plan_lists_and_makes_the_changes_for_a_new_node() {
 }
 
 #[test]
+fn a_forecast_predicts_the_owners_after_the_removal_of_a_group() {
+    let mut catalog = cluster();
+    apply(&mut catalog, Command::EmptyGroup(GroupId(3), true));
+    let moves = planned(&catalog).moves;
+    let predicted = catalog.clone().with_completed_moves(&moves);
+    run(&mut catalog, true);
+    assert!(!catalog.owners().contains(&GroupId(3)));
+    assert_eq!(predicted.owners(), catalog.owners());
+}
+
+#[test]
 fn a_plan_lists_a_drain_with_its_cost() {
     let mut catalog = cluster();
     join(&mut catalog, 4, 4);

@@ -6,27 +6,49 @@ use super::{Action, Health, Policy, Proposal};
 use crate::catalog::{Catalog, ChangeReplicas, Command, Plan, SplitCommand};
 use crate::planner::{self, group_name};
 
+/// A function that computes the proposals of adjacent policies, with the first of those policies.
+type PolicyStage = (Policy, fn(&Catalog, &Health) -> Vec<Proposal>);
+
+/// The policies that move data, highest priority first. A forecast stops at the first stage with an admitted command.
+pub(super) const STAGES: [PolicyStage; 5] = [
+    (Policy::Shrink, of_surplus_replicas),
+    (Policy::PlannedReplicas, of_planned_replicas),
+    (Policy::AddGroups, |catalog, health| {
+        Vec::from_iter(of_groups(catalog, health))
+    }),
+    (Policy::Replicas, of_uneven_replicas),
+    (Policy::Ranges, of_keys),
+];
+
 pub(super) fn propose(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
-    let applied = catalog.applied_plan();
-    let planned = applied.and_then(|it| it.remaining.replicas.first().copied());
-    let held = &health.disputed | &health.without_quorum;
-    let replicas = [
-        (Policy::PlannedReplicas, planned),
-        (Policy::Shrink, super::shrink(catalog, health)),
-        (
-            Policy::Replicas,
-            planner::even(catalog, &health.targets(catalog), &held),
-        ),
-    ];
-    let replicas = replicas.into_iter();
-    let mut all =
-        Vec::from_iter(replicas.filter_map(|(policy, it)| Some(of_replicas(policy, it?))));
-    all.extend(of_groups(catalog, health));
-    all.extend(of_ranges(catalog, health));
-    all.extend(of_vnodes(catalog, health));
+    let mut all = Vec::new();
+    for (_, stage) in STAGES {
+        all.extend(stage(catalog, health));
+    }
     all.extend(health.from_samples.iter().cloned());
     all.extend(of_leaders(catalog, health));
     all
+}
+
+fn of_surplus_replicas(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
+    let change = super::shrink(catalog, health);
+    Vec::from_iter(change.map(|it| of_replicas(Policy::Shrink, it)))
+}
+
+fn of_planned_replicas(catalog: &Catalog, _: &Health) -> Vec<Proposal> {
+    let applied = catalog.applied_plan();
+    let change = applied.and_then(|it| it.remaining.replicas.first().copied());
+    Vec::from_iter(change.map(|it| of_replicas(Policy::PlannedReplicas, it)))
+}
+
+fn of_uneven_replicas(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
+    let held = &health.disputed | &health.without_quorum;
+    let change = planner::even(catalog, &health.targets(catalog), &held);
+    Vec::from_iter(change.map(|it| of_replicas(Policy::Replicas, it)))
+}
+
+fn of_keys(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
+    Vec::from_iter(of_ranges(catalog, health).chain(of_vnodes(catalog, health)))
 }
 
 fn of_replicas(policy: Policy, change: ChangeReplicas) -> Proposal {
@@ -107,13 +129,18 @@ fn of_vnodes(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
     };
     // A group that lost its queued moves would be new again, and two plans would replace each other forever.
     let needs_share = |group: GroupId| is_new(group) || is_queued(group);
-    let mut moves = planner::balance_automatically(catalog, weights, needs_share);
+    // While moves are queued, only a new group justifies another plan.
+    let may_plan = pending.planned.is_empty() || planner::receiving_groups(catalog).any(is_new);
+    let mut moves = match may_plan {
+        true => planner::balance_automatically(catalog, weights, needs_share),
+        false => Vec::new(),
+    };
     let fills = moves.iter().any(|planned| is_new(planned.to));
     if !fills && !health.without_quorum.is_empty() {
         all.extend(of_balance_during_outage(catalog, health));
         return all;
     }
-    if !fills && manual.is_some() {
+    if !fills && manual.is_some() && pending.planned.is_empty() {
         // Admission holds this proposal back, and explains the reason.
         moves = planner::balance(catalog, weights);
     }
