@@ -21,6 +21,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::catalog::{Catalog, ClusterSettings, Command, InitCluster, ScaleGroups};
+use crate::compute::ComputeQueue;
 use crate::parts::{Bootstrap, PlacementParts, Voter};
 use crate::planner::{self, PlannerLimits};
 use crate::propose::{ProposalError, propose};
@@ -37,8 +38,9 @@ pub(crate) struct Controller {
     group: Group,
     view: Arc<CatalogView>,
     reports: Arc<Reports>,
-    beginning: ClusterInitSettings,
+    beginning: Arc<ClusterInitSettings>,
     limits: PlannerLimits,
+    queue: ComputeQueue,
     paused: watch::Receiver<bool>,
 }
 
@@ -59,12 +61,13 @@ impl Controller {
             group: parts.group.clone(),
             view: parts.view.clone(),
             reports,
-            beginning: ClusterInitSettings {
+            beginning: Arc::new(ClusterInitSettings {
                 cluster_id: ClusterId(parts.random),
                 voters: parts.voters.clone(),
                 bootstrap: parts.bootstrap.clone(),
-            },
+            }),
             limits: parts.limits,
+            queue: ComputeQueue::new(parts.group.view().engine(), 1),
             paused,
         }
     }
@@ -105,11 +108,8 @@ impl Controller {
     /// Returns whether the step has changed the catalog, in which case the next step runs immediately.
     async fn step(&self) -> bool {
         // Check locally first, because confirming leadership costs a quorum round.
-        let (catalog, term) = (self.view.catalog(), self.group.leadership().term);
-        let health = self.reports.health(term, &catalog);
-        let (command, decisions) = decide(&catalog, &health, &self.beginning, self.limits);
-        self.reports
-            .record(term, &catalog, &adjust(&catalog, &health), &decisions);
+        let term = self.group.leadership().term;
+        let (command, decisions, health) = self.round(term, true).await;
         if command.is_none() {
             self.transfer_oracle(&decisions, &health).await;
             return false;
@@ -121,10 +121,7 @@ impl Controller {
                 return false;
             }
         };
-        let catalog = self.view.catalog();
-        let health = self.reports.health(term, &catalog);
-        let (Some(command), decisions) = decide(&catalog, &health, &self.beginning, self.limits)
-        else {
+        let (Some(command), decisions, _) = self.round(term, false).await else {
             return false;
         };
         // Checked after reading the catalog, so that no event after a pause can trigger a step.
@@ -150,6 +147,26 @@ impl Controller {
                 false
             }
         }
+    }
+
+    /// Decides on the current catalog and health, on a blocking thread. A recorded round updates the timers and the blocked work.
+    async fn round(
+        &self,
+        term: u64,
+        is_recorded: bool,
+    ) -> (Option<Command>, Vec<Decision>, Health) {
+        let (view, reports) = (self.view.clone(), self.reports.clone());
+        let (beginning, limits) = (self.beginning.clone(), self.limits);
+        let running = self.queue.run(move |_| {
+            let catalog = view.catalog();
+            let health = reports.health(term, &catalog);
+            let (command, decisions) = decide(&catalog, &health, &beginning, limits);
+            if is_recorded {
+                reports.record(term, &catalog, &adjust(&catalog, &health), &decisions);
+            }
+            (command, decisions, health)
+        });
+        running.await
     }
 
     /// Performs an admitted transfer of the placement group's leadership. The other transfers go to their nodes.

@@ -19,10 +19,12 @@
 //! ```
 //!
 //! `catalog`, `planner`, `scheduler`, `progress`, `liveness` and `grants` are pure, and the other modules drive them. Every replica serves the
-//! cluster map that it has applied. The leader serves all other requests.
+//! cluster map that it has applied. The leader serves all other requests. `compute` keeps planning, the controller's rounds and the
+//! evaluation of reports off the oracle's threads.
 
 pub mod catalog;
 mod colocation;
+mod compute;
 mod controller;
 mod early_grant;
 mod grants;

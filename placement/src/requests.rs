@@ -90,7 +90,7 @@ impl Placement {
             RequestBody::FollowMap(follow) => Ok(ResponseBody::Map(self.follow_map(follow).await)),
             RequestBody::Register(register) => self.register(register).await,
             RequestBody::Times(query) => self.query_times(query).await,
-            RequestBody::Report(report) => self.report(&report),
+            RequestBody::Report(report) => self.report(report).await,
             RequestBody::Activate(it) => self.activate(GroupId(it.group)).await,
             RequestBody::Retire(it) => self.retire(GroupId(it.group), Epoch(it.epoch)).await,
             RequestBody::Operate(operate) => self.operate(operate).await,
@@ -272,9 +272,11 @@ impl Placement {
     }
 
     /// Records a node's report. Unconfirmed leadership suffices, because no decision rests on a single report.
-    fn report(&self, report: &Report) -> Handled {
-        let reported = self.reports.take(self.leading_term()?, report);
-        Ok(ResponseBody::Reported(Box::new(reported)))
+    async fn report(&self, report: Report) -> Handled {
+        let (reports, term) = (self.reports.clone(), self.leading_term()?);
+        // The response needs the health summary, and the lock that a round of the controller holds.
+        let reported = self.report_queue.run(move |_| reports.take(term, &report));
+        Ok(ResponseBody::Reported(Box::new(reported.await)))
     }
 
     async fn activate(&self, group: GroupId) -> Handled {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use caucus_api::placement::Backing;
+use caucus_api::placement::{Backing, OperationResult};
 use caucus_raft::{Group, Leadership};
 use caucus_ring::NodeId;
 use caucus_sync::watch;
@@ -11,17 +11,32 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::catalog::{Catalog, PlanSteps};
+use crate::compute::{ComputeQueue, SharedComputation};
 use crate::controller::Controller;
 use crate::oracle::Oracle;
 use crate::parts::PlacementParts;
 use crate::planner::PlannerLimits;
 use crate::reports::Reports;
+use crate::scheduler::Health;
 use crate::time_recorder::{self, PendingMarks};
 use crate::view::CatalogView;
 
 /// The maximum number of in-flight requests from peer links, including those waiting for a map. Oracle requests have
 /// their own queue.
 const REQUESTS_MAX: usize = 8192;
+/// The maximum number of threads that process reports. With one, each report would wait for a turn of the runtime after the
+/// previous one, and a busy leader would fall behind the heartbeats of a large cluster.
+const REPORT_THREADS_MAX: usize = 32;
+
+/// A forecast, with the state that it is based on.
+pub(crate) struct SharedForecast {
+    pub(crate) term: u64,
+    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) health: Health,
+    pub(crate) steps: PlanSteps,
+    pub(crate) response: OperationResult,
+}
 
 /// A running placement service, on a leader or a follower.
 pub struct Placement {
@@ -33,6 +48,10 @@ pub struct Placement {
     pub(crate) pending_marks: Arc<PendingMarks>,
     pub(crate) reports: Arc<Reports>,
     pub(crate) limits: PlannerLimits,
+    pub(crate) report_queue: ComputeQueue,
+    /// The planning for operator requests. Forecasts take longer, and have their own queue.
+    pub(crate) planning_queue: ComputeQueue,
+    pub(crate) forecasts: SharedComputation<SharedForecast>,
     /// The accounts version that each node reports it is enforcing.
     pub(crate) acked_versions: watch::Sender<BTreeMap<NodeId, u64>>,
     /// The peer addresses of the initial members, used until they register.
@@ -65,6 +84,7 @@ impl Placement {
         let controller = Controller::new(&parts, reports.clone(), is_paused);
         tasks.spawn(controller.run(parts.shutdown.clone()));
         let seeds = parts.voters.into_iter();
+        let engine = parts.group.view().engine().clone();
         Arc::new_cyclic(|me| Placement {
             me: me.clone(),
             group: parts.group,
@@ -73,6 +93,9 @@ impl Placement {
             pending_marks,
             reports,
             limits: parts.limits,
+            report_queue: ComputeQueue::new(&engine, REPORT_THREADS_MAX),
+            planning_queue: ComputeQueue::new(&engine, 1),
+            forecasts: SharedComputation::new(&engine),
             acked_versions: watch::Sender::default(),
             seeds: seeds.map(|voter| (voter.node, voter.peer_addr)).collect(),
             permits: Arc::new(Semaphore::new(REQUESTS_MAX)),

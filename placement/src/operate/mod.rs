@@ -29,10 +29,12 @@ use crate::catalog::{
     NodeChange, PlanCommand, Refusal,
 };
 use crate::controller::{adjust, takeover};
-use crate::planner;
+use crate::planner::{self, PlannerLimits};
+use crate::reports::Reports;
 use crate::responses::{Handled, invalid, unexpected_output};
 use crate::scheduler::{Constraints, Health, Hold, Policy, Proposal};
 use crate::service::Placement;
+use crate::view::CatalogView;
 
 /// The reason why an operation has failed.
 enum OperatorError {
@@ -53,6 +55,22 @@ impl From<Refusal> for OperatorError {
 impl From<Error> for OperatorError {
     fn from(error: Error) -> OperatorError {
         Failed(error)
+    }
+}
+
+/// The parts of the service that a computation on a blocking thread reads.
+struct PlanningInputs {
+    view: Arc<CatalogView>,
+    reports: Arc<Reports>,
+    limits: PlannerLimits,
+}
+
+impl PlanningInputs {
+    /// Returns the catalog, and the node health on which the controller would place replicas.
+    fn adjusted_health(&self, term: u64) -> (Arc<Catalog>, Health) {
+        let catalog = self.view.catalog();
+        let health = adjust(&catalog, &self.reports.health(term, &catalog));
+        (catalog, health)
     }
 }
 
@@ -85,18 +103,18 @@ impl Placement {
             Operation::Node(request) => self.change_node(request, term)?,
             Operation::TransferLead(request) => return Ok(self.transfer_lead(request.to).await),
             Operation::MoveVnodes(request) => return self.move_vnodes(request, term).await,
-            Operation::AddGroups(count) => self.add_groups(*count, term)?,
+            Operation::AddGroups(count) => self.add_groups(*count, term).await?,
             Operation::EmptyGroup(it) => Command::EmptyGroup(GroupId(it.group), !it.undo),
             Operation::Pause(is_paused) => Command::Pause(*is_paused),
             Operation::SetSplit(request) => self.set_split(request, term)?,
-            Operation::Forecast(_) => return Ok(self.forecast(term)),
-            Operation::Explain(_) => return Ok(self.explain(term)),
+            Operation::Forecast(_) => return Ok(self.forecast(term).await.response.clone()),
+            Operation::Explain(_) => return Ok(self.explain(term).await),
             Operation::Abort(_) if self.require(FormatLevel::Release0_5).is_ok() => {
                 return self.done(Some(Command::Plans(PlanCommand::Abort))).await;
             }
             Operation::Abort(_) => Command::Pause(true),
             Operation::Plan(request) => return self.plan(request, term).await,
-            Operation::CheckPlan(request) => return self.check_plan(request, term),
+            Operation::CheckPlan(request) => return self.check_plan(request, term).await,
             Operation::ListPlans(_) => return Ok(self.list_plans()),
             Operation::SetRoute(request) => return self.set_route(request).await,
             Operation::ChangeAccounts(request) => return self.change_accounts(request).await,
@@ -124,11 +142,16 @@ impl Placement {
         Ok(result)
     }
 
-    /// Returns the catalog, and the node health on which the controller would place replicas.
+    fn inputs(&self) -> PlanningInputs {
+        PlanningInputs {
+            view: self.view.clone(),
+            reports: self.reports.clone(),
+            limits: self.limits,
+        }
+    }
+
     fn adjusted_health(&self, term: u64) -> (Arc<Catalog>, Health) {
-        let catalog = self.view.catalog();
-        let health = adjust(&catalog, &self.reports.health(term, &catalog));
-        (catalog, health)
+        self.inputs().adjusted_health(term)
     }
 
     /// Applies the scheduler's constraints to a command that moves replicas or keys.
@@ -251,9 +274,13 @@ impl Placement {
         })
     }
 
-    fn add_groups(&self, count: u32, term: u64) -> OperatorResult<Command> {
-        let (catalog, health) = self.adjusted_health(term);
-        new_groups(&catalog, &health, count).map_err(|why| Rejected("unavailable", why))
+    async fn add_groups(&self, count: u32, term: u64) -> OperatorResult<Command> {
+        let inputs = self.inputs();
+        let planned = self.planning_queue.run(move |_| {
+            let (catalog, health) = inputs.adjusted_health(term);
+            new_groups(&catalog, &health, count)
+        });
+        planned.await.map_err(|why| Rejected("unavailable", why))
     }
 
     /// Handles a progress report from the source group of a move. The response always carries the move's current state.

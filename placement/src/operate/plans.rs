@@ -1,28 +1,34 @@
 //! Handles operator requests on plans.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use caucus_api::placement::{self, OperationResult};
 use caucus_ring::{Epoch, FormatLevel, GroupId};
 
 use super::vnodes::no_vnode;
-use super::{OperatorResult, Rejected};
+use super::{OperatorResult, PlanningInputs, Rejected};
 use crate::catalog::{Catalog, Command, CommandOutput, Plan, PlanCommand, PlanSteps, Refusal};
-use crate::planner::{self, PlannerLimits};
+use crate::planner;
 use crate::scheduler::{self, Health};
-use crate::service::Placement;
+use crate::service::{Placement, SharedForecast};
 
 /// The maximum number of planning attempts when each plan is stale by the time it is applied.
 const PLANS_MAX: usize = 20;
 
 impl Placement {
-    pub(super) fn forecast(&self, term: u64) -> OperationResult {
-        let (catalog, health) = self.adjusted_health(term);
-        let forecast = scheduler::forecast_until(&catalog, &health, self.limits, &|| false);
-        OperationResult {
-            detail: forecast.waits_for.unwrap_or_default(),
-            ..self.describe_plan(&catalog, &health, &forecast.steps)
-        }
+    /// Returns a forecast that includes all changes of the catalog before this call. Concurrent callers share it.
+    pub(super) async fn forecast(&self, term: u64) -> Arc<SharedForecast> {
+        let (inputs, seen) = (self.inputs(), self.view.catalog());
+        // Plans can change within an epoch.
+        let is_current = move |it: &SharedForecast| {
+            it.term == term
+                && (Arc::ptr_eq(&it.catalog, &seen) || it.catalog.epoch() > seen.epoch())
+        };
+        let running = self.forecasts.run(is_current, move |token| {
+            inputs.forecast(term, &|| token.is_cancelled())
+        });
+        running.await
     }
 
     pub(super) fn list_plans(&self) -> OperationResult {
@@ -37,21 +43,51 @@ impl Placement {
     }
 
     /// Responds as [`plan`](Self::plan) would, and changes nothing.
-    pub(super) fn check_plan(&self, request: &placement::Plan, term: u64) -> OperatorResult {
-        let (catalog, health) = self.adjusted_health(term);
-        let (steps, command) = prepare(request, &catalog, &health, self.limits)?;
-        if let Some(command) = command {
-            Catalog::clone(&catalog).apply(command).answer?;
+    pub(super) async fn check_plan(&self, request: &placement::Plan, term: u64) -> OperatorResult {
+        let (result, command, catalog) = self.prepare_plan(request, term).await?;
+        let refusal = self.planning_queue.run(move |_| catalog.refusal(&command?));
+        match refusal.await {
+            Some(refusal) => Err(refusal.into()),
+            None => Ok(result),
         }
-        Ok(self.describe_plan(&catalog, &health, &steps))
+    }
+
+    /// Returns the response to a request, its command, and the catalog for which that command was made.
+    async fn prepare_plan(
+        &self,
+        request: &placement::Plan,
+        term: u64,
+    ) -> OperatorResult<(OperationResult, Option<Command>, Arc<Catalog>)> {
+        let shared = match request.epoch {
+            0 => Some(self.forecast(term).await),
+            _ => None,
+        };
+        let (inputs, request) = (self.inputs(), request.clone());
+        let running = self.planning_queue.run(move |token| {
+            let (catalog, health) = match &shared {
+                Some(it) => (it.catalog.clone(), it.health.clone()),
+                None => inputs.adjusted_health(term),
+            };
+            let is_cancelled = || token.is_cancelled();
+            let forecast = || match &shared {
+                Some(it) => it.steps.clone(),
+                None => {
+                    scheduler::forecast_until(&catalog, &health, inputs.limits, &is_cancelled).steps
+                }
+            };
+            let prepared = prepare(&request, &catalog, &health, &forecast);
+            prepared.map(|(steps, command)| {
+                let result = inputs.describe_plan(&catalog, &health, &steps);
+                (result, command, catalog.clone())
+            })
+        });
+        running.await
     }
 
     /// Applies the given plan, or computes and applies a new one.
     pub(super) async fn plan(&self, request: &placement::Plan, term: u64) -> OperatorResult {
         for _ in 0..PLANS_MAX {
-            let (catalog, health) = self.adjusted_health(term);
-            let (steps, command) = prepare(request, &catalog, &health, self.limits)?;
-            let mut result = self.describe_plan(&catalog, &health, &steps);
+            let (mut result, command, _) = self.prepare_plan(request, term).await?;
             let Some(command) = command else {
                 return Ok(result);
             };
@@ -73,20 +109,47 @@ impl Placement {
     /// Starts the automatic moves without their delay. `kept` is a group whose removal was cancelled.
     pub(super) async fn even_out(&self, kept: Option<GroupId>, term: u64) -> OperatorResult<()> {
         for _ in 0..PLANS_MAX {
-            let (catalog, health) = self.adjusted_health(term);
-            let (epoch, weights) = (catalog.epoch(), &health.weights);
-            let moves = planner::balance_automatically(&catalog, weights, |id| Some(id) == kept);
-            if !self.limits.is_auto || moves.is_empty() || catalog.applied_plan().is_some() {
-                break;
-            }
+            let inputs = self.inputs();
+            let planned = self
+                .planning_queue
+                .run(move |_| inputs.automatic_plan(kept, term));
+            let Some(plan) = planned.await else { break };
             // The operator's request has succeeded even if the plan is rejected.
-            let command = Command::Plan(Plan { epoch, moves });
+            let command = Command::Plan(plan);
             let answer = self.try_propose(&command).await?;
             if !matches!(answer, Err(Refusal::StalePlan { .. })) {
                 break;
             }
         }
         Ok(())
+    }
+}
+
+impl PlanningInputs {
+    fn forecast(&self, term: u64, is_cancelled: &dyn Fn() -> bool) -> SharedForecast {
+        let (catalog, health) = self.adjusted_health(term);
+        let forecast = scheduler::forecast_until(&catalog, &health, self.limits, is_cancelled);
+        let response = OperationResult {
+            detail: forecast.waits_for.unwrap_or_default(),
+            ..self.describe_plan(&catalog, &health, &forecast.steps)
+        };
+        SharedForecast {
+            term,
+            catalog,
+            health,
+            steps: forecast.steps,
+            response,
+        }
+    }
+
+    fn automatic_plan(&self, kept: Option<GroupId>, term: u64) -> Option<Plan> {
+        let (catalog, health) = self.adjusted_health(term);
+        if !self.limits.is_auto || catalog.applied_plan().is_some() {
+            return None;
+        }
+        let (epoch, weights) = (catalog.epoch(), &health.weights);
+        let moves = planner::balance_automatically(&catalog, weights, |id| Some(id) == kept);
+        (!moves.is_empty()).then_some(Plan { epoch, moves })
     }
 
     fn describe_plan(
@@ -116,11 +179,10 @@ fn prepare(
     request: &placement::Plan,
     catalog: &Catalog,
     health: &Health,
-    limits: PlannerLimits,
+    forecast: &dyn Fn() -> PlanSteps,
 ) -> OperatorResult<(PlanSteps, Option<Command>)> {
     let (pending, now) = (catalog.pending(), catalog.epoch());
     let has_plans = pending.supports(FormatLevel::Release0_5);
-    let forecast = || scheduler::forecast_until(catalog, health, limits, &|| false).steps;
     let (epoch, mut steps) = match request.epoch {
         0 if has_plans => (now, forecast()),
         0 => (
@@ -173,8 +235,8 @@ mod tests {
     use caucus_ring::Ring;
 
     use super::*;
-    use crate::planner::Weights;
     use crate::planner::scaling_tests::{cluster_of, join};
+    use crate::planner::{PlannerLimits, Weights};
     use crate::scheduler::tests::healthy;
 
     fn joined(level: FormatLevel) -> (Catalog, Health) {
@@ -185,6 +247,16 @@ mod tests {
         (catalog, health)
     }
 
+    fn prepared(
+        request: &placement::Plan,
+        catalog: &Catalog,
+        health: &Health,
+        limits: PlannerLimits,
+    ) -> OperatorResult<(PlanSteps, Option<Command>)> {
+        let forecast = || scheduler::forecast(catalog, health, limits).steps;
+        prepare(request, catalog, health, &forecast)
+    }
+
     #[test]
     fn only_a_current_empty_plan_replaces_the_running_one() {
         for level in [FormatLevel::HoldsAndFollowing, FormatLevel::Release0_5] {
@@ -193,15 +265,15 @@ mod tests {
             let groups = planner::more_groups(&catalog, &health.usable, None, 1).unwrap();
             catalog.apply(Command::CreateGroups(groups));
             catalog.apply(Command::ActivateGroup(GroupId(4)));
-            let result = prepare(&old, &catalog, &health, limits);
+            let result = prepared(&old, &catalog, &health, limits);
             assert!(matches!(result, Ok((_, None))));
-            let result = prepare(&placement::Plan::default(), &catalog, &health, limits);
+            let result = prepared(&placement::Plan::default(), &catalog, &health, limits);
             let command = result.ok().and_then(|it| it.1).unwrap();
             catalog.apply(command).answer.unwrap();
-            let result = prepare(&old, &catalog, &health, limits);
+            let result = prepared(&old, &catalog, &health, limits);
             assert!(matches!(result, Err(Rejected("stale_plan", _))));
             let current = PlanSteps::default().to_message(catalog.epoch());
-            let result = prepare(&current, &catalog, &health, limits);
+            let result = prepared(&current, &catalog, &health, limits);
             let command = result.ok().and_then(|it| it.1).unwrap();
             catalog.apply(command).answer.unwrap();
             assert!(catalog.pending().planned.is_empty());
@@ -219,7 +291,7 @@ mod tests {
         let saved = scheduler::forecast(&catalog, &health, limits).steps;
         assert!(saved.replicas.iter().any(|it| it.from.is_some()));
         let request = saved.to_message(catalog.epoch());
-        let result = prepare(&request, &catalog, &health, limits);
+        let result = prepared(&request, &catalog, &health, limits);
         assert!(matches!(result, Ok((started, _)) if started.replicas.is_empty()));
     }
 
@@ -229,7 +301,7 @@ mod tests {
             (joined(FormatLevel::Release0_5), PlannerLimits::default());
         let moves = scheduler::forecast(&catalog, &health, limits).steps.moves;
         let request = PlanSteps::of_moves(moves).to_message(catalog.epoch());
-        let result = prepare(&request, &catalog, &health, limits);
+        let result = prepared(&request, &catalog, &health, limits);
         let command = result.ok().and_then(|it| it.1).unwrap();
         catalog.apply(command).answer.unwrap();
         assert_eq!(catalog.groups().count(), 4);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use caucus_api::placement::{Blocker, Error, MoveVnodes, OperationResult};
 use caucus_ring::{Epoch, FormatLevel, GroupId, PlannedMove, Vnode, VnodeSet};
 
-use super::{OperatorError, OperatorResult, Rejected};
+use super::{OperatorError, OperatorResult, PlanningInputs, Rejected};
 use crate::catalog::{Catalog, Command, MoveStep, Plan, PlanCommand, PlanSteps, SplitCommand};
 use crate::controller::{adjust, next_change};
 use crate::scheduler::{Action, Health};
@@ -15,8 +15,8 @@ use crate::{planner, progress};
 /// The maximum number of proposals for one manual move.
 const MOVE_ATTEMPTS_MAX: usize = 5;
 
-impl Placement {
-    pub(super) fn explain(&self, term: u64) -> OperationResult {
+impl PlanningInputs {
+    fn explain(&self, term: u64) -> OperationResult {
         let catalog = self.view.catalog();
         let health = self.reports.health(term, &catalog);
         let (_, decisions) = next_change(&catalog, &health, self.limits);
@@ -61,6 +61,13 @@ impl Placement {
             remedy: "unless the directory belongs to a recipe, split it: `caucus split PREFIX`"
                 .to_owned(),
         }
+    }
+}
+
+impl Placement {
+    pub(super) async fn explain(&self, term: u64) -> OperationResult {
+        let inputs = self.inputs();
+        self.planning_queue.run(move |_| inputs.explain(term)).await
     }
 
     /// Clears the plan and the targets of splits, and aborts the moves that have not flipped. No new moves may be

@@ -3,6 +3,7 @@
 
 mod bytes;
 mod cluster;
+mod compute;
 mod controller;
 mod grants;
 mod groups;
