@@ -57,6 +57,7 @@ impl Handler for Placement {
         self.tasks.spawn(async move {
             tokio::select! {
                 response = this.handle(request) => reply(response),
+                // A caller cancels a request for a plan by closing its link.
                 () = link.gone() => {}
                 () = this.shutdown.cancelled() => {}
             }

@@ -12,10 +12,11 @@ use caucus_api::placement::{Backing, GrantRequest, LastGranted, Leading, Request
 use caucus_api::recovery::{RecoveryRequest, RecoveryResponse};
 use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_peer::{Peers, Service};
+use caucus_peer::{CallError, Peer, Peers, Service};
 use caucus_sync::{Backoff, Mutex};
 use futures::future::BoxFuture;
 use prost::Message;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::PlacementError;
@@ -25,6 +26,8 @@ use crate::leading::Latest;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The backoff after all replicas have failed.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The maximum number of concurrent requests for plans. Each takes one of the leader's inbound links.
+const PLANNING_LINKS_MAX: usize = 16;
 
 /// A client of the placement group. Cheap to clone; all clones share the cached leader.
 #[derive(Clone)]
@@ -40,6 +43,7 @@ struct Inner {
     leading: Latest,
     local: OnceLock<Box<dyn LocalPlacement>>,
     own_addr: OnceLock<String>,
+    planning_links: Semaphore,
 }
 
 /// The placement replica on the client's node. All methods return `None` while the node has no replica.
@@ -76,6 +80,14 @@ struct LeaderSearch {
     last: String,
 }
 
+/// The time for which an attempt waits for its response.
+#[derive(Clone, Copy)]
+enum AttemptLimit {
+    Timeout(Duration),
+    /// Until the caller leaves. The attempt has its own link, whose end cancels the replica's work.
+    Caller,
+}
+
 /// The result of one attempt on one replica.
 enum PlacementAttempt {
     Answer(Box<PlacementResponseBody>),
@@ -103,6 +115,7 @@ impl PlacementClient {
                 leading: Latest::default(),
                 local: OnceLock::new(),
                 own_addr: OnceLock::new(),
+                planning_links: Semaphore::new(PLANNING_LINKS_MAX),
             }),
         };
         client.learn(std::iter::empty());
@@ -200,6 +213,7 @@ impl PlacementClient {
         limit: Duration,
     ) -> Result<PlacementResponseBody, PlacementError> {
         let request_body = Bytes::from(Request { body: Some(body) }.encode_to_vec());
+        let limit = AttemptLimit::Timeout(limit);
         let mut result = self.send_once(addr, request_body.clone(), limit).await;
         // A seed without a replica redirects to a node that has one.
         if let PlacementAttempt::NotLeader {
@@ -280,14 +294,16 @@ impl PlacementClient {
         request: &Request,
         search: &mut LeaderSearch,
     ) -> Result<PlacementResponseBody, PlacementError> {
-        let mut limit = ATTEMPT_TIMEOUT;
-        if !is_repeatable(request) {
-            // A probe finds the leader first, so that the only attempt is not spent on a stalled replica. A change of
-            // accounts may also wait for a dead node.
-            let body = Some(PlacementRequestBody::LastGranted(LastGranted::default()));
-            self.search(&Request { body }, limit, search).await?;
-            limit += ACCOUNTS_ACK_TIMEOUT;
-        }
+        let short = AttemptLimit::Timeout(ATTEMPT_TIMEOUT);
+        let limit = match (is_planning(request), is_repeatable(request)) {
+            (true, _) => AttemptLimit::Caller,
+            // A change of accounts may wait for a dead node.
+            (false, false) => AttemptLimit::Timeout(ATTEMPT_TIMEOUT + ACCOUNTS_ACK_TIMEOUT),
+            (false, true) => return self.search(request, short, search).await,
+        };
+        // A probe finds the leader first, so that the long attempt is not spent on a stalled replica.
+        let body = Some(PlacementRequestBody::LastGranted(LastGranted::default()));
+        self.search(&Request { body }, short, search).await?;
         self.search(request, limit, search).await
     }
 
@@ -295,7 +311,7 @@ impl PlacementClient {
     async fn search(
         &self,
         request: &Request,
-        limit: Duration,
+        limit: AttemptLimit,
         search: &mut LeaderSearch,
     ) -> Result<PlacementResponseBody, PlacementError> {
         let request_body = Bytes::from(request.encode_to_vec());
@@ -358,13 +374,20 @@ impl PlacementClient {
         &self,
         addr: &str,
         request_body: Bytes,
-        limit: Duration,
+        limit: AttemptLimit,
     ) -> PlacementAttempt {
         let peer = self.shared.peers.peer(addr);
         if peer.is_silent() {
             return PlacementAttempt::Retry(peer.timed_out().to_string());
         }
-        let answer = match peer.call(Service::Placement, request_body, limit).await {
+        let called = match limit {
+            AttemptLimit::Timeout(limit) => {
+                peer.call(Service::Placement, request_body, limit).await
+            }
+            // The box keeps the state of a connection attempt out of the future of every call.
+            AttemptLimit::Caller => Box::pin(self.call_on_own_link(&peer, request_body)).await,
+        };
+        let answer = match called {
             Ok(answer) => answer,
             Err(error) => {
                 return match peer.refusal().await {
@@ -401,9 +424,29 @@ impl PlacementClient {
         }
     }
 
+    async fn call_on_own_link(&self, peer: &Peer, request_body: Bytes) -> Result<Bytes, CallError> {
+        let permit = self.shared.planning_links.acquire().await;
+        let _permit = permit.expect("the semaphore is never closed");
+        let lane = peer.own_lane().await?;
+        let _closing = lane.link().close_on_drop();
+        let response = lane.request(Service::Placement, request_body)?;
+        response.await
+    }
+
     fn known(&self) -> MutexGuard<'_, KnownReplicas> {
         self.shared.known.lock().expect("the mutex is not poisoned")
     }
+}
+
+/// Whether the leader may compute a forecast for a request, which can take longer than [`ATTEMPT_TIMEOUT`].
+fn is_planning(request: &Request) -> bool {
+    let Some(PlacementRequestBody::Operate(operate)) = &request.body else {
+        return false;
+    };
+    matches!(
+        operate.operation,
+        Some(Operation::Forecast(_) | Operation::CheckPlan(_) | Operation::Plan(_))
+    )
 }
 
 /// Whether a request can be sent again after a lost response. The others would take effect twice, or be refused because of

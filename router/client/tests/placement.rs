@@ -275,3 +275,26 @@ async fn assert_single_attempt(operation: Operation) {
     let expected = Err(PlacementError::Unavailable { last });
     assert_eq!(pending.await.unwrap(), expected);
 }
+
+#[tokio::test]
+async fn a_request_for_a_plan_closes_its_own_link_when_the_caller_leaves() {
+    for operation in [
+        Operation::Forecast(Default::default()),
+        Operation::CheckPlan(Default::default()),
+        Operation::Plan(Default::default()),
+    ] {
+        let mut server = Server::start().await;
+        let client = client(&[&server]);
+        let operation = Some(operation);
+        let request = PlacementRequestBody::Operate(Operate { operation });
+        let caller = client.clone();
+        let pending = tokio::spawn(async move { caller.call(request, soon()).await });
+        let (shared, probe) = server.next().await;
+        answer(&shared, &probe, last_granted(1));
+        let (own, _) = server.next().await;
+        assert_ne!(own.id(), shared.id());
+        pending.abort();
+        tokio::time::timeout_at(soon(), own.gone()).await.unwrap();
+        assert!(!shared.is_gone());
+    }
+}
