@@ -91,6 +91,28 @@ fn a_wait_fails_after_its_operation_is_cancelled() {
 }
 
 #[test]
+fn the_wait_for_a_group_removal_requests_no_plan() {
+    let node = scripted_node(
+        r#"/v1/groups/2 {}
+        /v1/rebalance {"epoch": 5, "emptying": [2], "groups": [{"group": 2, "vnodes": 9}]}
+        /v1/rebalance {"epoch": 6, "emptying": [], "groups": []}"#,
+    );
+    run_at(&node, "group remove 2 --wait").succeeds();
+}
+
+#[test]
+fn the_history_decides_the_outcome_of_a_plan_without_a_response() {
+    for (last, code, message) in [(7, 0, "plan 7 has started"), (3, 1, "not valid JSON")] {
+        let node = scripted_node(&format!(
+            r#"/v1/rebalance/history [{{"plan": 3, "origin": "apply"}}]
+            /v1/rebalance/apply truncated
+            /v1/rebalance/history [{{"plan": {last}, "origin": "apply"}}]"#
+        ));
+        run_at(&node, "rebalance apply").assert_stderr(code, &[message]);
+    }
+}
+
+#[test]
 fn a_change_of_the_source_invalidates_a_confirmation() {
     for args in ["promote --force", "detach"] {
         let node = scripted_node(

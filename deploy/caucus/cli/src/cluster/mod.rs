@@ -420,9 +420,13 @@ pub(crate) async fn group(Targeted(command, target): Targeted<GroupCommand>) -> 
         GroupCommand::Remove { group, undo, wait } => {
             let how = if undo { "?undo" } else { "" };
             let request = delete(format!("/v1/groups/{group}{how}"));
-            print_response(&target, &request.repeatable()).await?;
+            let endpoints = target.cluster.connect()?;
+            show(
+                endpoints.send_for_json(&request.repeatable()).await?,
+                target.output,
+            )?;
             match wait {
-                true => ring::emptied(&target, group).await,
+                true => ring::emptied(&target, &endpoints, group).await,
                 false => Ok(()),
             }
         }

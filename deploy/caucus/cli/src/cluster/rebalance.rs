@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{outcome, print_response, show};
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
+use crate::endpoints::{Ask, Error};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::OutputFormat;
@@ -90,9 +90,10 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
         has_replica_moves = !items(&plan["replicas"]).is_empty();
         wanted = wanted.body(plan.to_string());
     }
-    let response = target.fetch(&wanted).await?;
+    let response = start(target, &wanted).await?;
     show(response.clone(), target.output)?;
-    if has_replica_moves && items(&response["replicas"]).is_empty() {
+    let has_steps = response["steps"].is_array();
+    if has_replica_moves && has_steps && items(&response["replicas"]).is_empty() {
         notice!("no replicas move: that requires an unedited plan from format level 13");
     }
     if let (Some(file), false, OutputFormat::Table) = (&args.plan, args.undo, target.output) {
@@ -105,6 +106,36 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
         true => outcome::wait(target, &response, items(&response["steps"])).await,
         false => Ok(()),
     }
+}
+
+/// Starts a plan. If the outcome is unknown and the history has a new plan, the result has only that plan's ID.
+async fn start(target: &ClientArgs, request: &Ask) -> Result<Value, Fatal> {
+    let (endpoints, history) = (target.cluster.connect()?, get(outcome::HISTORY));
+    // An earlier release has no history, and the user may lack the permission to read it.
+    let before = endpoints.send_for_json(&history).await.ok();
+    let error = match endpoints.send_for_json(request).await {
+        Ok(response) => return Ok(response),
+        Err(error) => error,
+    };
+    let is_unknown = match &error {
+        Error::NoAnswer { unsent, .. } => !*unsent,
+        Error::Refused(problem) => matches!(problem.code.as_str(), "unavailable" | "deadline"),
+    };
+    if is_unknown
+        && let Some(before) = before
+        && let Ok(after) = endpoints.send_for_json(&history).await
+        && let Some(id) = last_applied(&after)
+        && Some(id) > last_applied(&before)
+    {
+        notice!("the response was lost, but the history shows that plan {id} has started");
+        return Ok(serde_json::json!({ "plan": id }));
+    }
+    Err(error.into())
+}
+
+fn last_applied(history: &Value) -> Option<u64> {
+    let applied = items(history).iter().filter(|it| it["origin"] == "apply");
+    applied.filter_map(|it| it["plan"].as_u64()).max()
 }
 
 fn read(file: &Path) -> Result<Value, Fatal> {

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::{outcome, poll, print, show, unexpected_response};
 use crate::client_args::ClientArgs;
+use crate::endpoints::Endpoints;
 use crate::fatal::Fatal;
 use crate::request::{Query, get, post};
 use crate::targeted::Targeted;
@@ -79,10 +80,16 @@ pub(crate) async fn ring(
     print(target, query.with("prefix", prefix).0).await
 }
 
-/// Waits until a group is removed, which happens shortly after its last vnode has moved.
-pub(super) async fn emptied(target: &ClientArgs, group: u32) -> Result<(), Fatal> {
-    // The placement leader answers this request, so its epoch includes the start of the removal.
-    let epoch = target.fetch(&get("/v1/rebalance/plan")).await?["epoch"].as_u64();
+/// Waits until a group is removed, which happens shortly after its last vnode has moved. The endpoint in use has accepted the
+/// removal, so its map is not older than the group.
+pub(super) async fn emptied(
+    target: &ClientArgs,
+    endpoints: &Endpoints,
+    group: u32,
+) -> Result<(), Fatal> {
+    // From format level 13, this request also updates the node's map. Otherwise `poll` detects a map that lacks the removal.
+    _ = endpoints.send_for_json(&get(outcome::HISTORY)).await;
+    let epoch = endpoints.send_for_json(&get(outcome::STATUS)).await?["epoch"].as_u64();
     let left = |status: &Value| left_to_remove(status, group, epoch);
     poll("vnodes", target, outcome::STATUS, left).await
 }
