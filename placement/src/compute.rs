@@ -49,11 +49,13 @@ impl ComputeQueue {
     }
 }
 
+/// The number of completed computations, and the result of the last one.
+type LastResult<T> = (u64, Option<Arc<T>>);
+
 /// A computation whose concurrent callers share one result.
 pub(crate) struct SharedComputation<T> {
     queue: ComputeQueue,
-    /// The number of completed computations, and the last result.
-    last: Arc<Mutex<(u64, Option<Arc<T>>)>>,
+    last: Arc<Mutex<LastResult<T>>>,
 }
 
 impl<T: Send + Sync + 'static> SharedComputation<T> {

@@ -109,8 +109,8 @@ pub(crate) fn forecast_until(
 
 /// Runs the controller until it is idle, and records its new groups and membership changes.
 ///
-/// `health` has no outage, dispute or disk limit, so admission treats all vnode moves of a policy alike. Once it admits one of
-/// them, the others complete without further rounds.
+/// `health` has no lost quorum, dispute or disk limit, so admission treats all vnode moves of a policy alike. Once it admits one
+/// of them, the others complete without further rounds.
 fn simulate(
     future: &mut Catalog,
     health: &Health,
