@@ -73,6 +73,8 @@ impl Default for PlannerLimits {
 }
 
 #[cfg(test)]
+mod rebalance_tests;
+#[cfg(test)]
 mod redundancy_tests;
 #[cfg(test)]
 pub(crate) mod scaling_tests;

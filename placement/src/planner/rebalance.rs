@@ -26,6 +26,8 @@ struct GroupShares {
     stay: BTreeMap<GroupId, GroupShare>,
     /// The groups that are being emptied.
     leave: BTreeMap<GroupId, GroupShare>,
+    /// The loads of the groups in `stay`, in ascending order.
+    by_load: BTreeSet<(u64, GroupId)>,
     /// The target load of each group in `stay`.
     mean: u64,
 }
@@ -44,10 +46,14 @@ impl GroupShares {
             share.sum = weights.of_ranges(*group);
             total += share.sum;
         }
+        let mut destinations = BTreeMap::new();
+        for known in pending.moves.values() {
+            let homes = known.vnodes.homes();
+            destinations.extend(homes.iter().map(|vnode| (vnode, known.to)));
+        }
         for (vnode, owner) in (0..).map(Vnode).zip(catalog.owners()) {
-            let mut moves = pending.moves.values();
-            let moved = moves.find(|known| known.vnodes.has_leases(vnode));
-            let place = moved.map_or(*owner, |known| known.to);
+            let moved = destinations.get(&vnode).copied();
+            let place = moved.unwrap_or(*owner);
             let weight = weights.of(vnode);
             total += weight;
             let share = stay.get_mut(&place).or_else(|| leave.get_mut(&place));
@@ -63,14 +69,32 @@ impl GroupShares {
         for share in stay.values_mut().chain(leave.values_mut()) {
             share.vnodes.sort_unstable_by(|one, other| other.cmp(one));
         }
-        let mean = total.checked_div(stay.len() as u64)?;
-        Some(GroupShares { stay, leave, mean })
+        GroupShares::new(stay, leave, total)
+    }
+
+    fn new(
+        stay: BTreeMap<GroupId, GroupShare>,
+        leave: BTreeMap<GroupId, GroupShare>,
+        total: u64,
+    ) -> Option<GroupShares> {
+        Some(GroupShares {
+            mean: total.checked_div(stay.len() as u64)?,
+            by_load: stay.iter().map(|(id, share)| (share.sum, *id)).collect(),
+            stay,
+            leave,
+        })
+    }
+
+    /// Returns the groups above the mean, the most loaded first.
+    fn overloaded(&self) -> impl Iterator<Item = &(u64, GroupId)> {
+        let descending = self.by_load.iter().rev();
+        descending.take_while(|(sum, _)| *sum > self.mean)
     }
 
     /// Whether a remaining group deviates from the mean by more than `1 / part`.
     fn is_off(&self, part: u64) -> bool {
-        let mut shares = self.stay.values();
-        shares.any(|share| share.sum.abs_diff(self.mean) * part > self.mean)
+        let mut loads = self.by_load.first().into_iter().chain(self.overloaded());
+        loads.any(|(sum, _)| sum.abs_diff(self.mean) * part > self.mean)
     }
 
     /// Moves one vnode from an overloaded group to the least loaded one, if needed. Picks the heaviest vnode that fits
@@ -79,36 +103,21 @@ impl GroupShares {
         if !self.is_off(EVEN) {
             return None;
         }
-        let (to, least) = self
-            .stay
-            .iter()
-            .map(|(id, share)| (*id, share.sum))
-            .min_by_key(|(id, sum)| (*sum, *id))?;
-        let mut full: Vec<(u64, GroupId)> = self
-            .stay
-            .iter()
-            .map(|(id, share)| (share.sum, *id))
-            .collect();
-        full.sort_unstable_by(|one, other| other.cmp(one));
-        let full = full.into_iter().filter(|(sum, _)| *sum > self.mean);
-        let (from, place) = full
-            .filter_map(|(sum, from)| {
-                let vnodes = &self.stay[&from].vnodes;
-                let room = (sum - self.mean).min(self.mean.saturating_sub(least));
-                let fits = vnodes.partition_point(|(weight, _)| *weight > room);
-                let nearer = |(weight, _): &(u64, Vnode)| *weight > 0 && *weight < sum - least;
-                let place = if fits < vnodes.len() {
-                    fits
-                } else {
-                    vnodes.len().checked_sub(1)?
-                };
-                nearer(&vnodes[place]).then_some((from, place))
-            })
-            .next()?;
-        let share = self.stay.get_mut(&from)?;
-        let (weight, vnode) = share.vnodes.remove(place);
-        share.sum -= weight;
-        self.stay.get_mut(&to)?.sum += weight;
+        let (least, to) = *self.by_load.first()?;
+        let (sum, from, place) = self.overloaded().find_map(|&(sum, from)| {
+            let vnodes = &self.stay[&from].vnodes;
+            let room = (sum - self.mean).min(self.mean.saturating_sub(least));
+            let fits = vnodes.partition_point(|(weight, _)| *weight > room);
+            let place = fits.min(vnodes.len().checked_sub(1)?);
+            let narrows_gap = (1..sum - least).contains(&vnodes[place].0);
+            narrows_gap.then_some((sum, from, place))
+        })?;
+        let (weight, vnode) = self.stay.get_mut(&from)?.vnodes.remove(place);
+        for (group, before, after) in [(from, sum, sum - weight), (to, least, least + weight)] {
+            self.stay.get_mut(&group)?.sum = after;
+            self.by_load.remove(&(before, group));
+            self.by_load.insert((after, group));
+        }
         Some((from, to, vnode))
     }
 }
@@ -133,10 +142,9 @@ pub fn balance_without(
     let shares = GroupShares::of(catalog, &weights).and_then(|mut shares| {
         shares.stay.retain(|group, _| !blocked.contains(group));
         let total: u64 = shares.stay.values().map(|share| share.sum).sum();
-        shares.mean = total.checked_div(shares.stay.len() as u64)?;
-        shares.is_off(UNEVEN).then_some(shares)
+        GroupShares::new(shares.stay, shares.leave, total)
     });
-    moves_of(shares)
+    moves_of(shares.filter(|it| it.is_off(UNEVEN)))
 }
 
 fn moves_of(mut shares: Option<GroupShares>) -> Vec<PlannedMove> {
@@ -180,7 +188,10 @@ pub fn empty_groups(
 ) -> Vec<PlannedMove> {
     let pending = catalog.pending();
     let shares = (!pending.emptying.is_empty()).then(|| GroupShares::of(catalog, weights));
-    let Some(GroupShares { stay, leave, mean }) = shares.flatten() else {
+    let Some(GroupShares {
+        stay, leave, mean, ..
+    }) = shares.flatten()
+    else {
         return Vec::new();
     };
     let is_busy = |group: &GroupId| pending.move_of(*group).is_some();

@@ -1,0 +1,56 @@
+//! Tests of the loads that a plan of vnode moves leads to.
+
+use std::collections::BTreeMap;
+
+use caucus_ring::{Ring, Vnode};
+
+use super::tests::{all, serving};
+use super::{VnodeLoad, Weights, balance, group_weights, more_groups};
+use crate::catalog::{Catalog, Command};
+
+const VNODES: u32 = 4096;
+
+fn add_groups(catalog: &mut Catalog, count: usize) {
+    let groups = more_groups(catalog, &all(catalog), None, count).unwrap();
+    let activations = Vec::from_iter(groups.iter().map(|it| Command::ActivateGroup(it.id)));
+    for command in std::iter::once(Command::CreateGroups(groups)).chain(activations) {
+        catalog.apply(command).answer.unwrap();
+    }
+}
+
+/// Returns the weights of a ring in which only the `hot` vnodes have requests, all at the same rate.
+fn weights_with(hot: &[Vnode]) -> Weights {
+    let load = VnodeLoad {
+        reads: 1e6,
+        ..VnodeLoad::default()
+    };
+    let loads = BTreeMap::from_iter(hot.iter().map(|vnode| (*vnode, load)));
+    Weights::new(&Ring::new(VNODES).unwrap(), &loads, &[], 1)
+}
+
+/// Returns the load of each group after the planned moves, in ascending order.
+fn planned_loads(catalog: &Catalog, weights: &Weights) -> Vec<u64> {
+    let mut loads = BTreeMap::from_iter(catalog.groups().map(|group| (group.id, 0)));
+    loads.extend(group_weights(catalog, weights));
+    for planned in balance(catalog, weights) {
+        let weight: u64 = planned.vnodes.iter().map(|vnode| weights.of(vnode)).sum();
+        *loads.get_mut(&planned.from).unwrap() -= weight;
+        *loads.get_mut(&planned.to).unwrap() += weight;
+    }
+    let mut loads = Vec::from_iter(loads.into_values());
+    loads.sort_unstable();
+    loads
+}
+
+fn assert_within_percent(percent: u64, loads: &[u64]) {
+    let mean = loads.iter().sum::<u64>() / loads.len() as u64;
+    let is_near = |load: &u64| load.abs_diff(mean) * 100 <= mean * percent;
+    assert!(loads.iter().all(is_near), "{loads:?}");
+}
+
+#[test]
+fn one_plan_balances_a_doubling_of_a_hundred_groups() {
+    let mut catalog = serving(VNODES, 100);
+    add_groups(&mut catalog, 100);
+    assert_within_percent(5, &planned_loads(&catalog, &weights_with(&[])));
+}
