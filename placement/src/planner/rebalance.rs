@@ -16,8 +16,20 @@ const UNEVEN: u64 = 10;
 #[derive(Default)]
 struct GroupShare {
     sum: u64,
+    /// The part of `sum` that cannot move.
+    fixed: u64,
     /// The movable vnodes, heaviest first.
     vnodes: Vec<(u64, Vnode)>,
+}
+
+impl GroupShare {
+    /// Returns the load that balancing should leave in the group: the mean, unless the group has a larger *hot spot*. A hot
+    /// spot is the load that cannot move, plus one vnode that would overload any other group too.
+    fn target(&self, mean: u64) -> u64 {
+        let heaviest = self.vnodes.first().map_or(0, |(weight, _)| *weight);
+        let oversized = if heaviest > mean { heaviest } else { 0 };
+        mean.max(self.fixed + oversized)
+    }
 }
 
 /// The load distribution over groups.
@@ -28,7 +40,9 @@ struct GroupShares {
     leave: BTreeMap<GroupId, GroupShare>,
     /// The loads of the groups in `stay`, in ascending order.
     by_load: BTreeSet<(u64, GroupId)>,
-    /// The target load of each group in `stay`.
+    /// The load to distribute among the groups in `stay`.
+    total: u64,
+    /// The target load of each group in `stay` that has no hot spot.
     mean: u64,
 }
 
@@ -44,6 +58,7 @@ impl GroupShares {
         let mut total = 0;
         for (group, share) in &mut stay {
             share.sum = weights.of_ranges(*group);
+            share.fixed = share.sum;
             total += share.sum;
         }
         let mut destinations = BTreeMap::new();
@@ -64,6 +79,8 @@ impl GroupShares {
             let is_movable = !is_fixed || pending.emptying.contains(&place);
             if moved.is_none() && is_movable {
                 share.vnodes.push((weight, vnode));
+            } else {
+                share.fixed += weight;
             }
         }
         for share in stay.values_mut().chain(leave.values_mut()) {
@@ -77,12 +94,28 @@ impl GroupShares {
         leave: BTreeMap<GroupId, GroupShare>,
         total: u64,
     ) -> Option<GroupShares> {
-        Some(GroupShares {
+        let mut shares = GroupShares {
             mean: total.checked_div(stay.len() as u64)?,
             by_load: stay.iter().map(|(id, share)| (share.sum, *id)).collect(),
             stay,
             leave,
-        })
+            total,
+        };
+        shares.exclude_hot_spots();
+        Some(shares)
+    }
+
+    /// Lowers the mean to that of the groups without a hot spot. A lower mean can reveal further hot spots.
+    fn exclude_hot_spots(&mut self) {
+        loop {
+            let targets = self.stay.values().map(|share| share.target(self.mean));
+            let hot = Vec::from_iter(targets.filter(|target| *target > self.mean));
+            let rest = self.total - hot.iter().sum::<u64>();
+            match rest.checked_div((self.stay.len() - hot.len()) as u64) {
+                Some(mean) if mean < self.mean => self.mean = mean,
+                Some(_) | None => return,
+            }
+        }
     }
 
     /// Returns the groups above the mean, the most loaded first.
@@ -91,10 +124,10 @@ impl GroupShares {
         descending.take_while(|(sum, _)| *sum > self.mean)
     }
 
-    /// Whether a remaining group deviates from the mean by more than `1 / part`.
+    /// Whether a remaining group deviates from its target by more than `1 / part` of the mean.
     fn is_off(&self, part: u64) -> bool {
         let mut loads = self.by_load.first().into_iter().chain(self.overloaded());
-        loads.any(|(sum, _)| sum.abs_diff(self.mean) * part > self.mean)
+        loads.any(|(sum, id)| sum.abs_diff(self.stay[id].target(self.mean)) * part > self.mean)
     }
 
     /// Moves one vnode from an overloaded group to the least loaded one, if needed. Picks the heaviest vnode that fits
@@ -118,12 +151,17 @@ impl GroupShares {
             self.by_load.remove(&(before, group));
             self.by_load.insert((after, group));
         }
+        // Two hot spots have shared a group, and only one of them was excluded.
+        if weight > self.mean {
+            self.stay.get_mut(&to)?.fixed += weight;
+            self.exclude_hot_spots();
+        }
         Some((from, to, vnode))
     }
 }
 
-/// Returns the moves that bring each group within 5% of the mean. The moves are as few as needed, and no vnode moves
-/// twice. The result is empty if the groups are balanced.
+/// Returns the moves that bring each group within 5% of the mean, which excludes hot spots and their groups. The moves are
+/// as few as needed, and no vnode moves twice. The result is empty if the groups are balanced.
 pub fn balance(catalog: &Catalog, weights: &Weights) -> Vec<PlannedMove> {
     moves_of(GroupShares::of(catalog, weights))
 }

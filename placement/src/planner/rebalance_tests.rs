@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use caucus_ring::{Ring, Vnode};
+use caucus_ring::{PlannedMove, Ring, Vnode};
 
-use super::tests::{all, serving};
-use super::{VnodeLoad, Weights, balance, group_weights, more_groups};
-use crate::catalog::{Catalog, Command};
+use super::tests::{all, complete_move, serving};
+use super::{VnodeLoad, Weights, balance, group_weights, is_uneven, more_groups};
+use crate::catalog::{Catalog, Command, MOVED_VNODES_MAX};
 
 const VNODES: u32 = 4096;
 
@@ -53,4 +53,49 @@ fn one_plan_balances_a_doubling_of_a_hundred_groups() {
     let mut catalog = serving(VNODES, 100);
     add_groups(&mut catalog, 100);
     assert_within_percent(5, &planned_loads(&catalog, &weights_with(&[])));
+}
+
+/// Returns two vnodes of the same group.
+fn neighbors(catalog: &Catalog) -> [Vnode; 2] {
+    let owners = catalog.owners();
+    let second = (1..VNODES as u16).find(|it| owners[usize::from(*it)] == owners[0]);
+    [Vnode(0), Vnode(second.unwrap())]
+}
+
+#[test]
+fn new_groups_get_their_share_beside_a_hot_spot_and_then_nothing_moves() {
+    for is_colocated in [false, true] {
+        let mut catalog = serving(VNODES, 6);
+        let pair = neighbors(&catalog);
+        let mut weights = weights_with(&pair[..1]);
+        if is_colocated {
+            weights = weights_with(&pair);
+            weights.colocated = pair.into_iter().collect();
+        }
+        for others in [6, 7] {
+            add_groups(&mut catalog, 1);
+            assert_within_percent(7, &planned_loads(&catalog, &weights)[..others]);
+            for planned in balance(&catalog, &weights) {
+                assert!(!planned.vnodes.contains(pair[0]));
+                for batch in Vec::from_iter(planned.vnodes.iter()).chunks(MOVED_VNODES_MAX) {
+                    let vnodes = batch.iter().copied().collect();
+                    let begin = Command::BeginMove(PlannedMove { vnodes, ..planned });
+                    complete_move(&mut catalog, begin);
+                }
+            }
+            assert!(!is_uneven(&catalog, &weights));
+            assert!(balance(&catalog, &weights).is_empty());
+        }
+    }
+}
+
+#[test]
+fn one_plan_separates_two_hot_vnodes_and_fills_the_new_groups() {
+    let mut catalog = serving(VNODES, 6);
+    add_groups(&mut catalog, 4);
+    let weights = weights_with(&neighbors(&catalog));
+    let loads = planned_loads(&catalog, &weights);
+    assert!(loads[8] > 3 * loads[7], "{loads:?}");
+    // The second hot vnode joins a group that has already received some other vnodes.
+    assert_within_percent(10, &loads[..8]);
 }
