@@ -1,7 +1,5 @@
 //! Assigns the replicas of groups to nodes.
 
-use std::collections::BTreeSet;
-
 use caucus_ring::NodeId;
 
 /// A node that can host replicas.
@@ -16,7 +14,7 @@ pub struct Candidate {
 /// Chooses the nodes for `groups` groups of `replicas` members each (fewer if there are fewer nodes), preferred leader
 /// first.
 ///
-/// The criteria, in order of priority: a group's nodes are distinct; its zones are distinct where possible; all nodes
+/// The criteria, in order of priority: a group's nodes are distinct; they spread evenly over the zones; all nodes
 /// have equally many replicas; and each node shares groups with many others, which spreads the load after a failure.
 /// Leaders are then balanced as far as the chosen members allow.
 /// The existing groups `others` count towards the criteria, and do not change.
@@ -66,16 +64,14 @@ impl<'c> ReplicaAssignment<'c> {
     fn members(&mut self, replicas: usize) -> Vec<usize> {
         let mut chosen: Vec<usize> = Vec::new();
         while chosen.len() < replicas.min(self.nodes.len()) {
-            let zones: BTreeSet<&str> = chosen
-                .iter()
-                .map(|&at| self.nodes[at].zone.as_str())
-                .collect();
             let free = (0..self.nodes.len()).filter(|at| !chosen.contains(at));
             let best = free.min_by_key(|&at| {
                 let zone = self.nodes[at].zone.as_str();
-                let zone_taken = !zone.is_empty() && zones.contains(zone);
+                let is_in_zone =
+                    |other: &&usize| !zone.is_empty() && self.nodes[**other].zone == zone;
+                let in_zone = chosen.iter().filter(is_in_zone).count();
                 let company: usize = chosen.iter().map(|&other| self.shared[at][other]).sum();
-                (zone_taken, self.held[at], company, at)
+                (in_zone, self.held[at], company, at)
             });
             chosen.extend(best);
         }
@@ -170,7 +166,7 @@ fn chain_from(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use super::*;
 
@@ -243,6 +239,20 @@ mod tests {
             check(&nodes(&["a", "a", "b", "b"]), groups, 3, 1);
             // Zone diversity takes priority: the only node of a zone is in every group.
             check(&nodes(&["a", "b", "c", "c", "c"]), groups, 3, groups);
+        }
+    }
+
+    #[test]
+    fn no_zone_has_a_majority_of_five_or_seven_replicas() {
+        for per_zone in 3..=5 {
+            let candidates = nodes(&["a", "b", "c"].repeat(per_zone));
+            for replicas in [5, 7] {
+                for members in assign(&[], &candidates, 30, replicas) {
+                    let in_zone = |zone: u32| members.iter().filter(|it| it.0 % 3 == zone).count();
+                    let most = (0..3).map(in_zone).max();
+                    assert_eq!(most, Some(replicas.div_ceil(3)), "{members:?}");
+                }
+            }
         }
     }
 
