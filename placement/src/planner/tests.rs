@@ -51,7 +51,7 @@ fn forecast(catalog: &Catalog, weights: &Weights) -> scheduler::Forecast {
     )
 }
 
-pub(super) fn catalog(vnodes: u32, groups_wanted: u32, nodes: &[(Roles, &str)]) -> Catalog {
+pub(crate) fn catalog(vnodes: u32, groups_wanted: u32, nodes: &[(Roles, &str)]) -> Catalog {
     let mut catalog = Catalog::new();
     let settings = ClusterSettings {
         cluster_id: ClusterId([1; 16]),

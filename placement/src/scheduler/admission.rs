@@ -113,6 +113,7 @@ impl<'a> Constraints<'a> {
             .or_else(|| self.lost_quorum(action))
             .or_else(|| self.concurrency(action))
             .or_else(|| self.operator_priority(proposal))
+            .or_else(|| self.health.zone_hold(self.catalog, proposal))
             .or_else(|| self.health.timers.hold(proposal))
             .or_else(|| self.unknown_dispute(action))
     }

@@ -30,6 +30,8 @@ pub(crate) enum Hold {
     UnfitNode(NodeId),
     Impaired(NodeId, NodeImpairment),
     Overflowed(NodeId),
+    /// The node has its share of the replicas, and other nodes of its zone may still return.
+    ZonePartlyDown(NodeId),
     AwaitsReports,
     NeededVoter(GroupId, NodeId),
     /// The catalog would reject the command.
@@ -94,6 +96,11 @@ impl Hold {
             Hold::Impaired(node, it) => return format!("node {node} {}", it.predicate()),
             Hold::Overflowed(node) => {
                 return format!("node {node} has recently run out of space for a new replica");
+            }
+            Hold::ZonePartlyDown(node) => {
+                return format!(
+                    "node {node} has its share, and the other nodes of its zone have up to ten minutes to return"
+                );
             }
             Hold::AwaitsReports => "the new placement leader is waiting for the nodes' reports",
             Hold::NeededVoter(group, node) => {
@@ -183,6 +190,7 @@ impl Decision {
             (Hold::Colocated, _) => "keep the keys of a transaction in one directory",
             (Hold::SplitsDisabled, _) => "caucus split --auto on",
             (Hold::Paused, _) => "caucus rebalance resume",
+            (Hold::ZonePartlyDown(_), _) => "start the other nodes of the zone",
             (Hold::CopyTooLarge { node, .. }, Policy::PlannedMoves | Policy::PlannedReplicas) => {
                 return NodeImpairment::Full.remedy(node) + ", or run `caucus rebalance abort`";
             }

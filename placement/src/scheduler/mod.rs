@@ -18,6 +18,7 @@ mod repair;
 mod shrink;
 mod space;
 mod timers;
+mod zones;
 
 pub(crate) use admission::{Constraints, Decision, admit};
 pub(crate) use fitness::NodeImpairment;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use caucus_api::placement::plan_status::PlanOrigin;
-use caucus_ring::{GroupId, RulesChange, VnodeMove};
+use caucus_ring::{GroupId, NodeId, RulesChange, VnodeMove};
 
 use super::{Decision, Health, Hold, Policy, Proposal};
 use crate::catalog::{Catalog, Command, PlanCommand, RulesStep};
@@ -16,6 +16,8 @@ const MOVE_OVERDUE_AFTER: Duration = Duration::from_secs(60);
 const SLOW_MOVE_BYTES_PER_S: u64 = 1 << 20;
 /// The time for which automatic rebalancing respects an operator's moves. A new leader starts it again.
 const MANUAL_PLACEMENT_TIME: Duration = Duration::from_secs(3600);
+/// The time for which the running nodes of a zone do not take over the share of those that are down.
+const ZONE_RETURN_TIME: Duration = Duration::from_secs(600);
 
 /// The subject of a timer. A timer runs while its subject keeps the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +28,8 @@ enum Timed {
     RuleChange,
     Stop,
     ManualPlacement,
+    /// The zone with this first node, while it is partly down.
+    Zone(NodeId),
 }
 
 /// The times that admission depends on. They live in the placement leader's memory.
@@ -67,7 +71,9 @@ impl Timers {
         let moves = moves.map(|it| (Timed::Move(it.from), Some(u64::from(it.to.0))));
         // A rule change makes no progress until vnode moves have finished, so that time does not count.
         let rules = (pending.rules.change.as_ref()).filter(|_| pending.moves.is_empty());
-        let keys = proposals.chain(moves).chain([
+        let zones = health.partly_down_zones(catalog).into_iter();
+        let zones = zones.map(|first| (Timed::Zone(first), Some(0)));
+        let keys = proposals.chain(moves).chain(zones).chain([
             (Timed::RuleChange, rules.map(scan_number)),
             (Timed::ManualPlacement, finished_manual_plan(catalog)),
             (Timed::Stop, pending.stop.as_ref().map(|it| it.number)),
@@ -107,6 +113,11 @@ impl Timers {
     pub(super) fn is_overdue(&self, known: &VnodeMove, bytes: u64) -> bool {
         let since = self.since(Timed::Move(known.from), Some(u64::from(known.to.0)));
         self.now >= since + MOVE_OVERDUE_AFTER + Duration::from_secs(bytes / SLOW_MOVE_BYTES_PER_S)
+    }
+
+    /// Whether the zone with this first node still has time to return in full.
+    pub(super) fn awaits_zone(&self, first: NodeId) -> bool {
+        !self.are_ignored && self.now < self.since(Timed::Zone(first), Some(0)) + ZONE_RETURN_TIME
     }
 
     pub(crate) fn start_cooldown(&mut self, policy: Policy) {
