@@ -14,7 +14,7 @@ use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{CheckedLease, LeaseCall, LeaseIds, LeaseNow, LeaseStep};
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, ReplyBody, RequestBody};
-use caucus_ring::{FormatLevel, GroupId, Revision, Vnode};
+use caucus_ring::{ClusterMap, FormatLevel, GroupId, Revision, Vnode};
 use futures::future::join_all;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -137,11 +137,20 @@ impl Router {
         (xxh3_64(&seed) >> 1).max(1)
     }
 
-    /// Like `draw`, but prefers an id whose home group is available.
+    /// Like `draw`, but chooses the home like the vnode of a random key. Groups own equal shares of the ring, and new groups
+    /// get theirs from a few long arcs, so a uniform choice of vnodes would leave most leases in the oldest groups.
+    fn draw_by_arc(&self) -> u64 {
+        let drawn = self.draw();
+        self.map().map_or(drawn, |map| {
+            id_in_vnode_of(&map, format!("{drawn:x}").as_bytes(), drawn)
+        })
+    }
+
+    /// Like `draw_by_arc`, but prefers an id whose home group is available.
     fn draw_available(&self) -> u64 {
-        let mut ids = std::iter::repeat_with(|| self.draw()).take(DRAWS_MAX);
+        let mut ids = std::iter::repeat_with(|| self.draw_by_arc()).take(DRAWS_MAX);
         let found = ids.find(|id| self.unavailable_home(*id).is_none());
-        found.unwrap_or_else(|| self.draw())
+        found.unwrap_or_else(|| self.draw_by_arc())
     }
 
     /// Returns the outage of a lease's home group, if the placement leader reports one.
@@ -157,17 +166,11 @@ impl Router {
         deadline: Instant,
     ) -> Result<u64, crate::Error> {
         let table = self.serving_table(deadline).await?;
-        let vnode = table.map().vnode(key);
-        let vnodes = u64::from(table.map().ring().vnodes());
         let drawn = match name {
             Some(name) => id_of(name),
             None => self.draw(),
         };
-        let id = drawn - drawn % vnodes + u64::from(vnode.0);
-        Ok(match id {
-            0 => vnodes,
-            id => id,
-        })
+        Ok(id_in_vnode_of(table.map(), key, drawn))
     }
 
     /// Renews a lease for its full TTL, counted from the arrival of the request, and returns the TTL.
@@ -326,6 +329,15 @@ impl Router {
 /// Derives a lease id from an idempotency key. The id is positive as a signed integer.
 fn id_of(name: IdempotencyKey) -> u64 {
     name.id(Revision(0)).sequence >> 1
+}
+
+/// Adjusts an id so that its home is the vnode of `key`. The result is not 0.
+fn id_in_vnode_of(map: &ClusterMap, key: &[u8], id: u64) -> u64 {
+    let vnodes = u64::from(map.ring().vnodes());
+    match id - id % vnodes + u64::from(map.vnode(key).0) {
+        0 => vnodes,
+        adjusted => adjusted,
+    }
 }
 
 /// Adds the responding home group to a lease's groups. The map may name another home by the time they are used.

@@ -1,4 +1,4 @@
-//! Tests of lease grants and recorded writes while the placement leader reports a group as unavailable.
+//! Tests of the homes of new leases, and of grants and recorded writes while the placement leader reports a group as unavailable.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,6 +60,25 @@ async fn homes(router: &Router) -> BTreeSet<u32> {
         homes.insert(home(grant(router, None).await.unwrap()));
     }
     homes
+}
+
+#[tokio::test(start_paused = true)]
+async fn generated_ids_spread_in_proportion_to_the_arcs() {
+    const GRANTS: u64 = 1000;
+    let router = router(Arc::new(GroupsWithOutage(false.into())), || ());
+    let map = map(1);
+    let mean = u64::MAX / u64::from(map.ring().vnodes());
+    let long_arcs = map.ring().arcs().iter().filter(|arc| **arc > mean);
+    let expected = long_arcs.sum::<u64>() / (u64::MAX / GRANTS);
+    let mut on_long_arcs = 0;
+    for _ in 0..GRANTS {
+        let vnode = map.ring().lease_vnode(grant(&router, None).await.unwrap());
+        on_long_arcs += u64::from(map.ring().arc(vnode).unwrap() > mean);
+    }
+    assert!(
+        expected.abs_diff(on_long_arcs) < GRANTS / 10,
+        "{on_long_arcs} instead of {expected}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
