@@ -15,6 +15,29 @@ impl Catalog {
         let node = nodes.find(|node| check_unused(cluster, *node).is_ok())?;
         Some(Command::ChangeNode(node, NodeChange::FinishRemoval))
     }
+
+    /// Checks that the groups can still reach a changed replication factor without a node. The leader calls this before it
+    /// proposes a drain. The command itself counts only the current voters, as it does in earlier releases.
+    pub(crate) fn check_resizing_without(&self, node: NodeId) -> Result<(), Refusal> {
+        let cluster = self.cluster.as_ref();
+        let Some(cluster) = cluster.filter(|it| !it.pending.draining.contains(&node)) else {
+            return Ok(());
+        };
+        let resizing = cluster.pending.resizing.iter().copied();
+        for group in resizing.filter(|group| cluster.can_hold(*group, node)) {
+            let needed = cluster.replicas_wanted(group);
+            let rest = cluster.eligible_nodes(group) - 1;
+            if needed > rest {
+                return Err(Refusal::TooFewNodes {
+                    node,
+                    group,
+                    needed,
+                    rest,
+                });
+            }
+        }
+        Ok(())
+    }
 }
 
 pub(super) fn change(

@@ -214,7 +214,7 @@ pub enum Refusal {
         node: NodeId,
         /// The group that needs the most nodes.
         group: GroupId,
-        /// The group's number of voters.
+        /// The group's current or intended number of voters.
         needed: usize,
         /// The number of eligible nodes that would remain.
         rest: usize,

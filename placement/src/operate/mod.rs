@@ -375,6 +375,11 @@ impl Placement {
             );
             return Err(Rejected("in_progress", detail));
         }
+        // The groups cannot grow onto a node with a barrier, and its drain rolls back their attempts.
+        if !matches!(change, NodeChange::Add | NodeChange::Remove) && health.barrier(node).is_none()
+        {
+            catalog.check_resizing_without(node)?;
+        }
         if change != NodeChange::Remove || !request.is_dead {
             return Ok(Command::ChangeNode(node, change));
         }

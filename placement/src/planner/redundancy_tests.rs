@@ -6,7 +6,7 @@ use caucus_ring::{FormatLevel, Group, GroupId, NodeId, Roles};
 
 use super::tests::{all, catalog};
 use super::{PlannerLimits, even, initial};
-use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, NodeChange};
+use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, NodeChange, Refusal};
 use crate::scheduler::{Health, repair, shrink};
 
 fn apply(catalog: &mut Catalog, command: Command) {
@@ -109,6 +109,26 @@ fn all_groups_follow_the_replication_factor_and_keep_their_zones() {
     );
     converge(&mut catalog, &[]);
     assert_eq!(zones(&catalog)[1].len(), 4, "an operator's replica stays");
+}
+
+#[test]
+fn a_drain_must_leave_enough_nodes_for_a_raised_factor() {
+    let (mut catalog, node) = (five_nodes(), NodeId(5));
+    apply(&mut catalog, Command::SetReplication(4));
+    assert_eq!(catalog.check_resizing_without(node), Ok(()));
+    apply(&mut catalog, Command::SetReplication(5));
+    let refusal = catalog.check_resizing_without(node).unwrap_err();
+    assert!(matches!(
+        refusal,
+        Refusal::TooFewNodes {
+            needed: 5,
+            rest: 4,
+            ..
+        }
+    ));
+    // The log entry has the same effect as in earlier releases, and a repeated request succeeds.
+    apply(&mut catalog, Command::ChangeNode(node, NodeChange::Drain));
+    assert_eq!(catalog.check_resizing_without(node), Ok(()));
 }
 
 #[test]

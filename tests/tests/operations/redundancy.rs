@@ -37,6 +37,8 @@ fn five_replicas_survive_two_failures_and_shrink_again() {
     run("cluster status 5").fails(2, &["takes a factor"]);
     servers.join();
     servers.join();
+    run("cluster replication 5").succeeds();
+    run("node drain 3").fails(1, &["too_few_nodes"]);
     run("cluster replication 5 --wait --wait-timeout 120").succeeds();
     assert_eq!(sizes(&cluster(&servers, 3)), [5; 4]);
     await_tolerance(&servers, 3, &json!({"nodes": 2, "zones": null}));
