@@ -384,7 +384,14 @@ impl Placement {
             return Ok(Command::ChangeNode(node, change));
         }
         if health.usable.contains(&node) {
-            let detail = format!("node {node} is up: drain it before removing it");
+            let detail = match health.reporting.contains(&node) {
+                true => format!("node {node} is up: drain it before removing it"),
+                false => format!(
+                    "node {node} has been silent for only {} s, and may still be running: retry once its silence exceeds \
+                     `balance.suspect_after_seconds`, or drain it",
+                    self.reports.silence(term, node).as_secs()
+                ),
+            };
             return Err(Rejected("node_alive", detail));
         }
         // The node's replicas are rebuilt elsewhere first. Below format level 13, only a repeated request removes it.

@@ -1,12 +1,14 @@
 //! Tests cluster creation, from an empty log to data groups, as routers and nodes see it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use caucus_accounts::{Change, ChangeEnvelope, FollowCommand, FollowEnvelope};
 use caucus_api::placement::error::Code;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
-    Activate, Activated, FollowMap, Leads, MoveReplica, Operate, Report, Request,
+    Activate, Activated, FollowMap, Leads, LeavingNode, MoveReplica, Operate, Report, Request,
+    leaving_node,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{PlacementClient, PlacementError};
@@ -206,6 +208,29 @@ async fn replica_is_not_moved_to_a_new_node_at_the_address_of_another() {
         }
         other => panic!("{other:?}"),
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_early_removal_of_a_dead_node_reports_its_silence() {
+    let members = start(&[MemoryEngine::new()], 1).await;
+    let client = client(&members);
+    for node in [1, 4] {
+        register(&client, &members, node).await;
+    }
+    // Node 4 sends no reports.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let operation = Some(Operation::Node(LeavingNode {
+        node: 4,
+        change: leaving_node::Change::Remove.into(),
+        is_dead: true,
+        heir: 0,
+    }));
+    let response = members[&1].placement.operate(Operate { operation }).await;
+    let Ok(PlacementResponseBody::OperationResult(result)) = &response else {
+        panic!("{response:?}");
+    };
+    assert_eq!(result.refusal, "node_alive");
+    assert!(result.detail.contains("has been silent"), "{result:?}");
 }
 
 /// In this cluster of level 1, the catalog's own refusal would name a lower level than 13.

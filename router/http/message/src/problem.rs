@@ -102,7 +102,7 @@ codes! {
     /// The node still has replicas.
     NodeInUse "node_in_use" CONFLICT false "the node still has replicas",
     /// The node is not dead.
-    NodeAlive "node_alive" CONFLICT false "the node is up",
+    NodeAlive "node_alive" CONFLICT false "the node may still be running",
     MixedVersions "mixed_versions" CONFLICT false "some nodes run a release that does not support this operation",
     /// No other group could take the vnodes.
     LastGroup "last_group" CONFLICT false "the group is the last one with vnodes",
