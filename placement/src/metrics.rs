@@ -1,5 +1,6 @@
 //! The metrics of this crate. Handles are resolved once.
 
+use caucus_api::placement::RebalanceProgress;
 use metrics::{Counter, Gauge, Histogram};
 
 caucus_metrics::table! {
@@ -21,6 +22,12 @@ caucus_metrics::table! {
     REBUILDS = describe_counter "caucus_placement_replica_rebuilds_total" in Count;
     /// Moves of contended vnodes into one group that this node has started as the placement leader
     COLOCATIONS = describe_counter "caucus_placement_colocation_moves_total" in Count;
+    /// Bytes that moves and replica copies have sent since rebalancing was last idle; 0 except on the placement leader
+    COPIED = describe_gauge "caucus_placement_copied_bytes" in Bytes;
+    /// Estimated bytes that the running and queued copies have left to send; 0 except on the placement leader
+    REMAINING = describe_gauge "caucus_placement_remaining_bytes" in Bytes;
+    /// Time that the remaining bytes need at the rate of the last 30 s; 0 if unknown, and on nodes other than the placement leader
+    REMAINING_SECONDS = describe_gauge "caucus_placement_remaining_seconds" in Seconds;
 }
 
 /// Counts a move that colocates contended vnodes.
@@ -35,6 +42,12 @@ pub(crate) fn count_rebuild() {
 
 pub(crate) fn set_time_marks(marks: usize) {
     metrics::gauge!(TIME_MARKS).set(marks as f64);
+}
+
+pub(crate) fn set_progress(progress: &RebalanceProgress) {
+    metrics::gauge!(COPIED).set(progress.copied_bytes as f64);
+    metrics::gauge!(REMAINING).set(progress.remaining_bytes as f64);
+    metrics::gauge!(REMAINING_SECONDS).set(progress.remaining_seconds.unwrap_or(0) as f64);
 }
 
 pub(crate) struct Oracle {

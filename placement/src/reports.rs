@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use caucus_api::health::{FollowerHealth, SILENT_AFTER_MS, View};
 use caucus_api::placement::{
-    BlockedWork, HealthSummary, Leads, NodeReport, NodeStatus, Report, Reported,
+    BlockedWork, HealthSummary, Leads, NodeReport, NodeStatus, RebalanceProgress, Report, Reported,
 };
 use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId, Vnode};
 use caucus_sync::Mutex;
@@ -96,6 +96,7 @@ impl Reports {
                 work.reserves.record(&catalog, node, about);
             }
             work.colocation.record(&report.contention, now);
+            work.copies.take(&catalog, report);
             if let Some(load) = &report.load {
                 work.take(node, load, now);
                 work.splits.take(&catalog, &load.samples, now);
@@ -125,6 +126,7 @@ impl Reports {
                 true => work.progress.blocked().to_vec(),
                 false => Vec::new(),
             },
+            progress: report.asks_all.then(|| work.copies.progress()).flatten(),
             rejoin: self.should_rejoin(report, &catalog, liveness, now),
             is_removed: catalog.has_removed(node),
             are_holds_overridden: report.asks_all && self.view.holds().is_overridden,
@@ -299,6 +301,14 @@ impl Reports {
         work.progress
             .record(catalog, health, decisions, self.limits, now);
         work.record(catalog, health, decisions);
+        work.copies.record(catalog, health);
+    }
+
+    /// Returns the progress of rebalancing, as seen by the leader of `term`.
+    pub(crate) fn progress(&self, term: u64) -> Option<RebalanceProgress> {
+        let mut current = self.lock();
+        let (_, work) = self.of(&mut current, term, (self.clock)());
+        work.copies.progress()
     }
 
     /// Returns a vnode's most requested directory, as reported to the leader of `term`.

@@ -65,6 +65,11 @@ pub struct Placement {
 /// Sets the gauges from the current state of the node's placement replica, if it has one.
 pub fn record_gauges(replica: Option<&Placement>) {
     crate::metrics::set_time_marks(replica.map_or(0, |replica| replica.view.times().len()));
+    let progress = replica.and_then(|it| {
+        let term = Some(it.group.leadership()).filter(|now| now.here)?.term;
+        it.reports.progress(term)
+    });
+    crate::metrics::set_progress(&progress.unwrap_or_default());
 }
 
 impl Placement {

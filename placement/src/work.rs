@@ -11,7 +11,7 @@ use caucus_ring::{ClusterMap, GroupId, NodeId, Vnode};
 use crate::catalog::Catalog;
 use crate::colocation::{ColocationInputs, ColocationTracker};
 use crate::planner::{GROUP_COST_MIN, PlannerLimits, VnodeLoad, Weights};
-use crate::progress::WorkTracker;
+use crate::progress::{CopyTracker, WorkTracker};
 use crate::scheduler::{Action, Decision, DiskReserves, Health, Policy, Timers};
 use crate::split_tracker::{SplitConditions, SplitTracker};
 
@@ -28,6 +28,7 @@ pub(crate) struct LoadTracker {
     pub(crate) splits: SplitTracker,
     pub(crate) colocation: ColocationTracker,
     pub(crate) progress: WorkTracker,
+    pub(crate) copies: CopyTracker,
     pub(crate) reserves: DiskReserves,
     /// By vnode and group. The group is 0 unless the vnode is split.
     vnodes: BTreeMap<(Vnode, u32), VnodeLoadRecord>,
@@ -107,7 +108,7 @@ impl LoadTracker {
         Load {
             vnodes: vnodes.collect(),
             keys: self.keys.values().flatten().cloned().collect(),
-            samples: Vec::new(),
+            ..Load::default()
         }
     }
 
@@ -164,6 +165,7 @@ impl LoadTracker {
         health.weights = Weights::new(map.ring(), &whole, &ranges, catalog.groups().count());
         colocated.union_with(&self.splits.links.strong);
         health.weights.colocated = colocated;
+        health.weights.costs = self.copies.costs.clone();
         health.steady_since = self.steady_since(map, now);
         self.timers.now = now;
         health.timers = self.timers.clone();

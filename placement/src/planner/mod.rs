@@ -25,7 +25,7 @@ mod split_points;
 pub mod spread;
 mod weights;
 
-pub(crate) use estimate::estimate;
+pub(crate) use estimate::{CopyCosts, CopyKind, estimate};
 pub use even::even;
 pub(crate) use even::members;
 pub use explain::{Blocker, explain, group_name, heaviest};

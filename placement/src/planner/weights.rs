@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use caucus_ring::{GroupId, Ring, Vnode, VnodeSet};
 
+use super::CopyCosts;
 use crate::catalog::Catalog;
 
 /// The approximate total weight of all vnodes.
@@ -53,7 +54,7 @@ impl std::iter::Sum for VnodeLoad {
 pub struct Weights {
     /// The weights, indexed by vnode.
     vnodes: Vec<u64>,
-    /// The bytes that a move must copy, indexed by vnode.
+    /// The sizes on disk, indexed by vnode.
     bytes: Vec<u64>,
     /// The weight of each group's parts of split vnodes, which vnode moves cannot balance.
     ranges: BTreeMap<GroupId, u64>,
@@ -61,6 +62,8 @@ pub struct Weights {
     range_bytes: Vec<(GroupId, u64)>,
     /// The vnodes that stay in their groups, and are not split, because their transactions would otherwise span groups.
     pub(crate) colocated: VnodeSet,
+    /// Converts the sizes into the cost of their copies, for estimates.
+    pub(crate) costs: CopyCosts,
 }
 
 /// Returns the weight of everything that each group owns.
@@ -112,6 +115,7 @@ impl Weights {
             ranges: by_group,
             range_bytes: ranges.iter().map(|(id, it)| (*id, it.bytes)).collect(),
             colocated: VnodeSet::new(),
+            costs: CopyCosts::default(),
         }
     }
 

@@ -112,7 +112,7 @@ impl Health {
         self.weights.bytes_of(vnodes.iter()) + range_bytes
     }
 
-    /// Reports do not show the progress of a running copy, so that copy counts in full until it ends.
+    /// The progress of a running copy does not show its size on disk, so that copy counts in full until it ends.
     fn shortage(
         &self,
         catalog: &Catalog,

@@ -253,6 +253,11 @@ impl Group {
         }
     }
 
+    /// Returns the bytes sent so far, if this replica is sending a snapshot to `replica` or has just done so.
+    pub fn sent_snapshot_bytes(&self, replica: u64) -> Option<u64> {
+        self.log.needed.sent_to(replica)
+    }
+
     /// The disk space of the group. Only the leader's view includes the other replicas.
     pub fn space(&self) -> GroupSpace {
         let (reports, leader) = (&self.space_reports, self.log.space());

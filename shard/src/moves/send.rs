@@ -4,6 +4,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_api::placement::CopyReport;
 use caucus_api::placement::move_report::Step;
 use caucus_api::placement::move_status::State;
 use caucus_api::shard::move_call::Call;
@@ -292,6 +293,12 @@ impl<'a> Sender<'a> {
         let mut may_resume = self.voters.is_some();
         loop {
             let kept = self.adopt(std::mem::take(&mut may_resume)).await?;
+            *replica.move_progress() = CopyReport {
+                change: number,
+                sender: self.name,
+                bytes: 0,
+                is_resumed: !kept.is_empty(),
+            };
             let view = replica.published.view();
             let routing = view.scope.routing.clone();
             let routing = routing.ok_or(Failure::Moved { epoch: 0 })?;
@@ -515,6 +522,7 @@ impl<'a> Sender<'a> {
             (answer, begun.elapsed())
         });
         self.mover.replica.meters.moved_bytes.increment(bytes);
+        self.mover.replica.move_progress().bytes += bytes;
         Ok(())
     }
 

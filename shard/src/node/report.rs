@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use caucus_api::placement::{Contention, HandOver, IdempotencyLimit, KeyLoad, Load, VnodeLoad};
+use caucus_api::placement::{
+    Contention, CopyReport, HandOver, IdempotencyLimit, KeyLoad, Load, VnodeLoad,
+};
 use caucus_engine::keys;
 use caucus_engine::{Space, SpaceState};
 use caucus_raft::TRANSFER_TIMEOUT;
-use caucus_ring::{FormatLevel, Vnode};
+use caucus_ring::{FormatLevel, GroupId, PendingChanges, Vnode};
 use caucus_state::Scope;
 use caucus_state::load::SAMPLE;
+use futures::future::join_all;
+use tokio::time::timeout;
 
 use super::handle::ReplicaHandle;
 use super::samples;
@@ -25,6 +29,8 @@ const CONTENDED_SETS_MAX: usize = 256;
 const SMALL_GROUP_BYTES: u64 = 16 << 20;
 /// The limit of that count. The sum stays below the 64 MiB from which sizes influence balancing and splits.
 const UNFLUSHED_BYTES_MAX: u64 = 32 << 20;
+/// A load report waits this long for new copy ratios, because it is also a heartbeat. Slower ones join the next report.
+const RATIOS_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// A group that this node leads, for reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,6 +95,33 @@ impl Shard {
         all
     }
 
+    /// Returns the progress of the running copies that this node sends, from format level 14.
+    pub fn copies(&self, pending: &PendingChanges) -> Vec<CopyReport> {
+        if !pending.supports(FormatLevel::Release0_6) {
+            return Vec::new();
+        }
+        let replicas = self.replicas();
+        let local = |group: GroupId| replicas.get(&group.0).map(|it| it.replica.clone());
+        let mut copies = Vec::new();
+        for (number, known) in &pending.moves {
+            let sent = local(known.from).map(|replica| *replica.move_progress());
+            copies.extend(sent.filter(|it| it.change == *number));
+        }
+        for (group, change) in &pending.replicas {
+            if let (Some(replica), Some(joins)) = (local(*group), change.joins) {
+                let leadership = replica.group.leadership();
+                let sent = replica.group.sent_snapshot_bytes(joins.0);
+                copies.extend(sent.filter(|_| leadership.here).map(|bytes| CopyReport {
+                    change: change.number,
+                    sender: leadership.term,
+                    bytes,
+                    is_resumed: false,
+                }));
+            }
+        }
+        copies
+    }
+
     /// Sets the gauges of the throttle, the queues and the leases from their current state.
     pub fn record_gauges(&self) {
         self.throttle().record_gauges();
@@ -107,6 +140,8 @@ impl Shard {
     /// last call.
     pub async fn load(&self, passed: Duration) -> Load {
         let (mut load, can_split) = (Load::default(), self.supports(FormatLevel::Splits));
+        let has_ratios = self.supports(FormatLevel::Release0_6);
+        let (mut samplers, mut measurements) = (Vec::new(), Vec::new());
         for handle in self.replicas().values() {
             let (replica, published) = (&handle.replica, &handle.replica.published);
             // Reset the counters on followers too, so that a new leader starts from zero.
@@ -143,6 +178,10 @@ impl Shard {
                     (requests, passed),
                 ));
             }
+            if has_ratios {
+                measurements.extend(samples::refresh_ratios(&handle.size_samples, &vnodes));
+                samplers.push(handle.size_samples.clone());
+            }
             load.vnodes.extend(vnodes);
             let Some(routing) = &scope.routing else {
                 continue;
@@ -161,6 +200,8 @@ impl Shard {
             by_requests.then_with(|| one.key.cmp(&other.key))
         });
         load.keys.truncate(KEYS_MAX);
+        _ = timeout(RATIOS_WAIT_MAX, join_all(measurements)).await;
+        load.copy_ratios = samplers.iter().filter_map(|it| it.copy_ratios()).collect();
         load
     }
 

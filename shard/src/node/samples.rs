@@ -1,17 +1,19 @@
-//! The samples of busy, large and split directories in a group's load report.
+//! The samples in a group's load report: its busy, large and split directories, and its copy ratios.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::placement::{DirectorySamples, GroupSamples, KeySample, VnodeLoad};
+use caucus_api::placement::{CopyRatios, DirectorySamples, GroupSamples, KeySample, VnodeLoad};
 use caucus_metrics::BackgroundTask;
 use caucus_raft::run_blocking;
 use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
-use caucus_state::Scope;
 use caucus_state::samples::{self, RequestSample, SampleKind};
+use caucus_state::{Scope, copy_ratios};
 use caucus_sync::Mutex;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 use crate::replica::LocalReplica;
 use crate::scans::Scans;
@@ -22,6 +24,10 @@ const REQUESTS_MIN: f32 = 50.0;
 const BYTES_MIN: u64 = 128 << 20;
 /// A vnode is scanned again when its size has changed by a quarter, and by at least this much.
 const RESCAN_BYTES_MIN: u64 = 8 << 20;
+/// The copy ratios are measured from this size of a group.
+const RATIOS_BYTES_MIN: u64 = 256 << 10;
+/// They are measured again when the size has changed by a quarter, or after this time if it has changed at all.
+const RATIOS_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The size samples of a replica's large and split vnodes. A scan is repeated only after a change, and at most one runs.
 pub(crate) struct SizeSamples {
@@ -34,6 +40,9 @@ pub(crate) struct SizeSamples {
 struct SizeScans {
     done: BTreeMap<Vnode, SizeScan>,
     is_running: bool,
+    ratios: Option<CopyRatios>,
+    /// The group's size and the time when the last measurement of the ratios began.
+    ratios_begun: Option<(u64, Instant)>,
 }
 
 struct SizeScan {
@@ -50,6 +59,10 @@ impl SizeSamples {
             budget,
             scans: Mutex::default(),
         }
+    }
+
+    pub(super) fn copy_ratios(&self) -> Option<CopyRatios> {
+        self.lock().ratios
     }
 
     fn lock(&self) -> MutexGuard<'_, SizeScans> {
@@ -151,5 +164,43 @@ async fn scan_sizes(sampler: Arc<SizeSamples>, vnode: Vnode, owned: VnodeRanges,
             samples,
         };
         scans.done.insert(vnode, scan);
+    }
+}
+
+/// Starts a measurement of the copy ratios if they are outdated. A group whose size is constant needs none.
+pub(super) fn refresh_ratios(
+    sampler: &Arc<SizeSamples>,
+    vnodes: &[VnodeLoad],
+) -> Option<JoinHandle<()>> {
+    let bytes: u64 = vnodes.iter().map(|load| load.bytes).sum();
+    let mut scans = sampler.lock();
+    if bytes < RATIOS_BYTES_MIN && scans.ratios.is_none() {
+        return None;
+    }
+    let is_current = scans.ratios_begun.is_some_and(|(before, at)| {
+        before == bytes || (before.abs_diff(bytes) < before / 4 && at.elapsed() < RATIOS_AGE_MAX)
+    });
+    if is_current {
+        return None;
+    }
+    scans.ratios_begun = Some((bytes, Instant::now()));
+    drop(scans);
+    let measurement = measure_ratios(sampler.clone(), vnodes.to_vec());
+    Some(tokio::spawn(measurement))
+}
+
+async fn measure_ratios(sampler: Arc<SizeSamples>, vnodes: Vec<VnodeLoad>) {
+    let _turn = sampler.budget.sampling.lock().await;
+    let replica = &sampler.replica;
+    let (storage, group) = (replica.published.view().storage, replica.group.id());
+    let measured =
+        replica.blocking(move |engine| copy_ratios::measure(engine, storage, group, &vnodes));
+    let measured = measured.await;
+    // After a failure, the earlier ratios stay until the size changes.
+    if let Ok(Err(error)) = &measured {
+        BackgroundTask::Usage.retries(error);
+    }
+    if let Ok(Ok(ratios)) = measured {
+        sampler.lock().ratios = Some(ratios);
     }
 }

@@ -304,6 +304,7 @@ impl Shard {
             inflight: Arc::default(),
             freeze_gate: Default::default(),
             idempotency_clock: Mutex::new(time),
+            sent_move: Mutex::default(),
             maps: self.inner.parts.maps.clone(),
             meters: self.inner.meters.clone(),
             throttle: self.inner.throttle.clone(),

@@ -5,9 +5,10 @@ pub(crate) mod idempotency_clock;
 pub(crate) mod inflight;
 mod recent_reads;
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use caucus_api::placement::CopyReport;
 use caucus_api::shard::Command;
 use caucus_api::{CommandBody, Failure};
 use caucus_engine::{Engine, SpaceState};
@@ -36,6 +37,8 @@ pub(crate) struct LocalReplica {
     pub(crate) inflight: Arc<InFlight>,
     pub(crate) freeze_gate: FreezeGate,
     pub(crate) idempotency_clock: Mutex<IdempotencyClock>,
+    /// The progress of the last move that this replica has sent.
+    pub(crate) sent_move: Mutex<CopyReport>,
     pub(crate) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     /// Shared by all groups of the node.
     pub(crate) meters: Arc<Meters>,
@@ -49,6 +52,10 @@ impl LocalReplica {
     /// Confirms the leadership with a quorum, and returns the term. All entries of earlier leaders are applied afterwards.
     pub(crate) async fn confirm(&self) -> Result<u64, Failure> {
         Ok(self.group.confirm().await.map_err(confirm_failure)?.term)
+    }
+
+    pub(crate) fn move_progress(&self) -> MutexGuard<'_, CopyReport> {
+        self.sent_move.lock().expect("the mutex is not poisoned")
     }
 
     /// Fails unless both the leader and a quorum have disk space for bulk writes.

@@ -333,3 +333,20 @@ async fn a_new_leader_resumes_a_copy_only_at_format_level_14() {
         assert_eq!(keys.iter().sum::<usize>(), COPIED_KEYS + repeated);
     }
 }
+
+#[tokio::test]
+async fn the_source_reports_the_bytes_of_a_move_from_level_14() {
+    let cluster = TestShardCluster::one().await;
+    let (shard, key) = (&cluster.nodes[&1].shard, cluster.key(1, 0));
+    outcome(cluster.call(cluster.put(&key, "value")).await);
+    cluster.start_move(2, &key);
+    let target = shard.published(2);
+    until("the move", || target.view().taken == 2).await;
+    let mut pending = cluster.map().pending().clone();
+    let copies = shard.copies(&pending);
+    assert_eq!((copies.len(), copies[0].change), (1, 2));
+    assert!(copies[0].bytes > key.len() as u64, "{copies:?}");
+    pending.level = 13;
+    assert!(shard.copies(&pending).is_empty());
+    cluster.end().await;
+}

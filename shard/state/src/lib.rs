@@ -53,6 +53,7 @@
 pub mod budget;
 pub mod changes;
 pub mod compaction;
+pub mod copy_ratios;
 mod dedup;
 pub mod departure;
 pub mod digest;

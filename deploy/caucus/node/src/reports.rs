@@ -257,12 +257,15 @@ impl Reporter {
             term: led.term,
             replica: led.replica,
         };
+        let sender = shard.zip(self.serving.router.map());
+        let copies = sender.map(|(shard, map)| shard.copies(map.pending()));
         let report = Report {
             node: self.node.0,
             leads: led.iter().map(lead).collect(),
             about: Some(self.about(stats)),
             load,
             contention: shard.into_iter().flat_map(Shard::take_contention).collect(),
+            copies: copies.unwrap_or_default(),
             ..Report::default()
         };
         let request = PlacementRequestBody::Report(report);

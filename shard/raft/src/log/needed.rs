@@ -27,6 +27,8 @@ pub(crate) struct Needed {
 
 #[derive(Debug)]
 struct Transfer {
+    /// The receiving replica.
+    to: u64,
     /// The index of the snapshot's last entry.
     last: u64,
     sent_bytes: AtomicU64,
@@ -46,10 +48,14 @@ impl Needed {
         self.transfers.lock().expect("the mutex is not poisoned")
     }
 
-    /// Registers a snapshot whose last entry has this index.
-    pub(crate) fn behind(self: &Arc<Needed>, last: u64) -> Sending {
+    /// Registers a snapshot for the replica `to`, whose last entry has the index `last`.
+    pub(crate) fn behind(self: &Arc<Needed>, to: u64, last: u64) -> Sending {
         let sent_bytes = AtomicU64::new(0);
-        let transfer = Arc::new(Transfer { last, sent_bytes });
+        let transfer = Arc::new(Transfer {
+            to,
+            last,
+            sent_bytes,
+        });
         self.lock().push(transfer.clone());
         Sending {
             needed: self.clone(),
@@ -86,6 +92,13 @@ impl Needed {
         let all = self.lock();
         let bytes = all.iter().map(|transfer| transfer.sent_bytes.load(Relaxed));
         bytes.max().unwrap_or(0)
+    }
+
+    /// The bytes of the latest transfer to a replica.
+    pub(crate) fn sent_to(&self, replica: u64) -> Option<u64> {
+        let all = self.lock();
+        let latest = all.iter().rfind(|transfer| transfer.to == replica)?;
+        Some(latest.sent_bytes.load(Relaxed))
     }
 }
 
@@ -127,10 +140,20 @@ mod tests {
         assert!(!needed.may_send_after(39) && needed.may_send_after(40));
     }
 
+    #[tokio::test]
+    async fn the_progress_of_a_replica_is_that_of_its_latest_transfer() {
+        let needed = Arc::<Needed>::default();
+        for (to, bytes) in [(1, 900), (2, 500), (1, 30)] {
+            needed.behind(to, 5).set_sent_bytes(bytes);
+        }
+        let sent = [1, 2, 3].map(|replica| needed.sent_to(replica));
+        assert_eq!(sent, [Some(30), Some(500), None]);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn completed_transfer_retains_entries_for_its_own_duration() {
         let needed = Arc::<Needed>::default();
-        let (failed, sending) = (needed.behind(5), needed.behind(7));
+        let (failed, sending) = (needed.behind(1, 5), needed.behind(1, 7));
         sleep(Duration::from_secs(100)).await;
         drop(failed);
         sending.complete();

@@ -64,7 +64,7 @@ impl NetSnapshot<TypeConfig> for Dialer {
             )));
         }
         let last = source.applied.last.map_or(0, |last| last.index);
-        let sending = self.factory.log.needed.behind(last);
+        let sending = self.factory.log.needed.behind(self.to.replica, last);
         let response = tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = send(self, vote, source, &sending) => sent,

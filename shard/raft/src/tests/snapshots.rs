@@ -60,7 +60,7 @@ async fn fast_growing_log_is_still_purged() {
 async fn entries_after_a_snapshot_in_transfer_are_retained() {
     let (cluster, leader) = RaftTestCluster::three().await;
     let group = &cluster.nodes[&leader].group;
-    let sending = group.log.needed.behind(10);
+    let sending = group.log.needed.behind(replica(3), 10);
     for round in 1..=5 {
         cluster.propose(leader, commands("a", 200, 1000)).await;
         cluster.agree(200 * round).await;

@@ -1,0 +1,208 @@
+//! Tests the copied bytes, the remaining bytes and the remaining time, with the real catalog.
+
+use std::time::Duration;
+
+use caucus_api::placement::{CopyRatios, CopyReport, Load, RebalanceProgress, Report};
+use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Ring, Vnode};
+
+use super::CopyTracker;
+use crate::catalog::{
+    Catalog, ChangeId, ChangeReplicas, Command, MoveStep, NodeChange, Plan, PlanSteps,
+};
+use crate::planner::scaling_tests::{cluster_of, join};
+use crate::planner::{self, PlannerLimits, VnodeLoad, Weights};
+use crate::scheduler::Health;
+use crate::scheduler::tests::healthy;
+
+const MIB: u64 = 1 << 20;
+
+/// Four groups on three nodes, and an empty fourth node. A vnode takes 1 MiB on disk, 10 MiB in a move and 2 MiB in a snapshot.
+struct CopyingCluster {
+    catalog: Catalog,
+    tracker: CopyTracker,
+}
+
+impl CopyingCluster {
+    fn new(level: FormatLevel) -> CopyingCluster {
+        let mut catalog = cluster_of(64, 3, 4, level);
+        join(&mut catalog, 4, 4);
+        let mut load = Load::default();
+        for group in 1..=4 {
+            catalog.apply(Command::ActivateGroup(GroupId(group)));
+            load.copy_ratios.push(CopyRatios {
+                group,
+                move_percent: 1000,
+                snapshot_percent: 200,
+            });
+        }
+        let report = Report {
+            load: Some(load),
+            ..Report::default()
+        };
+        let mut tracker = CopyTracker::default();
+        tracker.take(&catalog, &report);
+        CopyingCluster { catalog, tracker }
+    }
+
+    fn apply(&mut self, command: Command) {
+        self.catalog.apply(command).answer.unwrap();
+    }
+
+    fn health(&self) -> Health {
+        let ring = Ring::new(64).unwrap();
+        let load = VnodeLoad {
+            bytes: MIB,
+            ..VnodeLoad::default()
+        };
+        let loads = ring.iter().map(|vnode| (vnode, load)).collect();
+        let mut weights = Weights::new(&ring, &loads, &[], 4);
+        weights.costs = self.tracker.costs.clone();
+        healthy(&self.catalog, &weights)
+    }
+
+    fn step(&self, from: u32, to: u32, count: usize) -> PlannedMove {
+        let (from, to) = (GroupId(from), GroupId(to));
+        let vnodes = (0..64_u16).map(Vnode);
+        let owned = vnodes.filter(|it| self.catalog.owners()[usize::from(it.0)] == from);
+        let vnodes = owned.take(count).collect();
+        PlannedMove { from, to, vnodes }
+    }
+
+    /// Starts a move of four vnodes from group 1 to group 2, and returns its number.
+    fn begin_move(&mut self) -> u64 {
+        self.apply(Command::BeginMove(self.step(1, 2, 4)));
+        self.catalog.pending().moves.into_keys().next().unwrap()
+    }
+
+    fn report(&mut self, change: u64, (sender, is_resumed): (u64, bool), mib: u64) {
+        let copy = CopyReport {
+            change,
+            sender,
+            bytes: mib * MIB,
+            is_resumed,
+        };
+        let report = Report {
+            copies: vec![copy],
+            ..Report::default()
+        };
+        self.tracker.take(&self.catalog, &report);
+    }
+
+    fn round(&mut self, seconds: u64) -> Option<RebalanceProgress> {
+        let mut health = self.health();
+        health.led_for = Duration::from_secs(seconds);
+        self.tracker.record(&self.catalog, &health);
+        self.tracker.progress()
+    }
+
+    /// Runs a round, and returns the copied MiB, the remaining MiB and the remaining seconds.
+    fn shown(&mut self, seconds: u64) -> (u64, u64, Option<u64>) {
+        let it = self.round(seconds).unwrap();
+        let (copied, remaining) = (it.copied_bytes / MIB, it.remaining_bytes / MIB);
+        (copied, remaining, it.remaining_seconds)
+    }
+
+    /// Returns the estimated MiB and seconds of a plan with a rate limit of 10 MiB/s.
+    fn estimate(&self, steps: Vec<PlannedMove>, moves: usize) -> (u64, u64) {
+        let limits = PlannerLimits {
+            moves,
+            move_bytes_per_second: 10 * MIB,
+            ..PlannerLimits::default()
+        };
+        let (steps, weights) = (PlanSteps::of_moves(steps), self.health().weights);
+        let estimate = planner::estimate(&self.catalog, &steps, &weights, 0, limits);
+        (estimate.bytes / MIB, estimate.seconds)
+    }
+}
+
+#[test]
+fn the_remaining_time_follows_the_observed_rate() {
+    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    assert_eq!(cluster.round(99), None);
+    let (epoch, moves) = (cluster.catalog.epoch(), vec![cluster.step(1, 2, 6)]);
+    cluster.apply(Command::Plan(Plan { epoch, moves }));
+    let change = cluster.begin_move();
+    assert_eq!(cluster.shown(100), (0, 60, None));
+    cluster.report(change, (1, false), 20);
+    assert_eq!(cluster.shown(110), (20, 40, Some(20)));
+    assert_eq!(cluster.shown(120), (20, 40, Some(40)));
+    assert_eq!(cluster.shown(140), (20, 40, None));
+    let copies = cluster.round(140).unwrap().copies;
+    assert_eq!(copies[0].change, change);
+    assert_eq!(copies[0].remaining_bytes, 20 * MIB);
+    cluster.apply(Command::StepMove(change, MoveStep::Flip));
+    cluster.apply(Command::StepMove(change, MoveStep::End));
+    assert_eq!(cluster.shown(160), (40, 20, Some(20)));
+}
+
+#[test]
+fn only_a_resumed_copy_keeps_the_bytes_of_its_earlier_sender() {
+    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let change = cluster.begin_move();
+    cluster.round(100);
+    for (sender, mib, copied) in [
+        ((1, false), 10, 10),
+        ((2, true), 5, 15),
+        ((1, false), 12, 15),
+        ((2, true), 6, 16),
+        ((3, false), 1, 1),
+    ] {
+        cluster.report(change, sender, mib);
+        assert_eq!(cluster.shown(100), (copied, 40 - copied, None));
+    }
+    cluster.apply(Command::StepMove(change, MoveStep::Again));
+    assert_eq!(cluster.shown(100), (0, 40, None));
+}
+
+#[test]
+fn a_drain_counts_each_replica_once() {
+    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    cluster.apply(Command::ChangeNode(NodeId(3), NodeChange::Drain));
+    assert_eq!(cluster.shown(100), (0, 128, None));
+    let (group, from, to) = (GroupId(1), Some(NodeId(3)), Some(NodeId(4)));
+    cluster.apply(Command::ChangeReplicas(ChangeReplicas { group, to, from }));
+    assert_eq!(cluster.shown(100), (0, 128, None));
+    let number = cluster.catalog.pending().replicas[&group].number;
+    cluster.report(number, (1, false), 8);
+    assert_eq!(cluster.shown(104), (8, 120, Some(60)));
+    cluster.apply(Command::EndReplicas(ChangeId { group, number }));
+    let size = 2 * cluster.step(1, 2, 64).vnodes.len() as u64;
+    let (copied, remaining, _) = cluster.shown(105);
+    assert_eq!((copied, remaining), (size, 128 - size));
+}
+
+#[test]
+fn progress_requires_level_14_and_the_sizes_of_all_groups() {
+    for (level, seconds, is_shown) in [
+        (FormatLevel::Release0_5, 100, false),
+        (FormatLevel::Release0_6, 10, false),
+        (FormatLevel::Release0_6, 11, true),
+    ] {
+        let mut cluster = CopyingCluster::new(level);
+        cluster.begin_move();
+        assert_eq!(cluster.round(seconds).is_some(), is_shown);
+    }
+}
+
+#[test]
+fn a_plan_counts_uncompressed_bytes_at_the_observed_rate() {
+    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let steps = vec![cluster.step(3, 4, 5)];
+    assert_eq!(cluster.estimate(steps.clone(), 1), (50, 1 + 5));
+    let change = cluster.begin_move();
+    cluster.round(100);
+    cluster.apply(Command::StepMove(change, MoveStep::Flip));
+    assert_eq!(cluster.shown(120), (40, 0, None));
+    cluster.apply(Command::StepMove(change, MoveStep::End));
+    assert_eq!(cluster.round(121), None);
+    assert_eq!(cluster.estimate(steps, 1), (50, 1 + 25));
+}
+
+#[test]
+fn only_moves_between_different_groups_overlap() {
+    let cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    for (to, moves, seconds) in [(4, 1, 10), (4, 2, 5), (2, 2, 10)] {
+        let steps = vec![cluster.step(1, 2, 5), cluster.step(3, to, 5)];
+        assert_eq!(cluster.estimate(steps, moves), (100, 2 + seconds));
+    }
+}
