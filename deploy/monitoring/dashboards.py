@@ -36,6 +36,8 @@ UNNAMED = "Each node names its `http.metrics_users_max` busiest users, and none 
 SHARE = CLUSTER.in_map("caucus_group_ring_ratio", "group")
 SIZE, READS, WRITES = (highest(f"caucus_group_{name}", "group") for name in ("size_bytes", "read_rate", "write_rate"))
 MOVING, QUEUED = (CLUSTER.in_map(f"caucus_placement_{name}_vnodes") for name in ("moving", "queued"))
+COPIED, LEFT = (highest(f"caucus_placement_{name}_bytes") for name in ("copied", "remaining"))
+TIME_LEFT = highest("caucus_placement_remaining_seconds")
 UP, DRAINING = NODES.series("up"), NODES.series("caucus_node_draining")
 REPLICAS = NODES.series("caucus_raft_replicas")
 CPU = graph("CPU", "Cores in use.", "percentunit", {"{{instance}}": rate("process_cpu_seconds_total")})
@@ -161,6 +163,10 @@ RING = [
     graph("Size by group", "The estimated size of one replica, including history.", "bytes", {"group {{group}}": SIZE}),
     graph("Load by group", "Keys read from the leader, and keys written.", "ops",
           {"reads {{group}}": READS, "writes {{group}}": WRITES}),
+    graph("Rebalancing progress", "The bytes of moves and replica copies since rebalancing was last idle.", "bytes",
+          {"copied": COPIED, "remaining": LEFT}),
+    graph("Rebalancing time left", "At the copy rate of the last 30 seconds. A gap means that the time is unknown.", "s",
+          {"time left": f"{TIME_LEFT} > 0 or {LEFT} == 0"}),
     graph("Vnode moves", "Vnodes in running and queued moves.", "short", {"moving": MOVING, "queued": QUEUED}),
     graph("Vnodes moved", "Vnodes moved to other groups per second.", "short",
           {"{{instance}}": rate("caucus_shard_moved_vnodes_total")}),

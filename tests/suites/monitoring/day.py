@@ -71,6 +71,8 @@ class Day:
             Expected("Rebalancing paused", 0),
             self.during("Vnodes to move", (1, MOVED_VNODES), max), self.during("Vnode moves", (1, MOVED_VNODES), max),
             self.during("Vnodes moved", near(MOVED_VNODES), sum), self.during("Bytes moved", near(BALLAST_BYTES), sum),
+            self.during("Rebalancing progress", near(BALLAST_BYTES, 0.5), max),
+            self.during("Rebalancing time left", (1, 60), max),
             self.during("Vnode freeze duration", (1e-6, 5), max), self.during("Ended leases", near(5), sum),
             self.during("History records removed", SOME, sum), self.during("Failed requests", 0, max)))
 

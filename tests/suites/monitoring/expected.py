@@ -104,7 +104,7 @@ def ring(cluster: Cluster, ballast_group: int) -> Iterator[Expected]:
     rates = [it["reads_per_s"] + it["writes_per_s"] for it in top]
     yield Expected("Load skew", near(len(GROUPS) * max(rates) / (sum(rates) or 1)))
     for title in ("Vnodes to move", "Vnode moves", "Vnodes moved", "Bytes moved", "Replica moves",
-                  "Membership changes in progress", "Leader changes"):
+                  "Membership changes in progress", "Leader changes", "Rebalancing progress", "Rebalancing time left"):
         yield Expected(title, 0)
 
 

@@ -5,10 +5,11 @@ import { change, curl, get } from './api.js';
 import { swatch } from './cluster.js';
 import { every } from './page.js';
 import { ring } from './picture.js';
-import { moving, vnodesOf } from './ring.js';
+import { copyColumns, moving, vnodesOf } from './ring.js';
 import { permissions } from './session.js';
 import { rangeMoves } from './splits.js';
 import { Pager, act, button, labelled, percentage, cliHint, formValues, size, table } from './ui.js';
+import { age } from './units.js';
 import { h, patch } from './view.js';
 
 const REFRESH = 1_000;
@@ -42,7 +43,7 @@ class View {
     this.vnodes = [];
     /** The plan under review. @type {any} */
     this.plan = null;
-    /** The peak number of vnodes left to move in the current rebalance: the total of the progress bar. */
+    /** The peak number of vnodes left to move in the current rebalance: the total of a progress bar without bytes. */
     this.most = 0;
     this.pager = new Pager(
       () => this.draw(),
@@ -83,11 +84,15 @@ class View {
     const counts = { vnodes: left, 'key ranges': ranges, replicas };
     const parts = Object.entries(counts).flatMap(([what, count]) => (count > 0 ? [`${count} ${what}`] : []));
     const words = parts.length === 0 ? done : `${parts.join(' and ')} left to move.`;
+    const copies = this.state.progress;
+    const [completed, remaining] =
+      copies?.remaining_bytes > 0 ? [copies.copied_bytes, copies.remaining_bytes] : [this.most - left, left];
     return h(
       'section',
       { 'aria-label': 'Progress' },
       h('p', { class: 'lead', role: 'status', id: 'progress' }, isPaused && 'Paused. ', words),
-      left > 0 && h('progress', { 'aria-labelledby': 'progress', max: this.most, value: this.most - left }),
+      remaining > 0 && h('progress', { 'aria-labelledby': 'progress', max: completed + remaining, value: completed }),
+      copies && h('p', null, describeCopies(copies)),
     );
   }
 
@@ -317,10 +322,17 @@ function replicaMoves(caption, moves = []) {
       { head: 'From node', cell: (moved) => `${moved.from || 'none'}${moved.drain ? ' (draining)' : ''}` },
       { head: 'To node', cell: (moved) => moved.to || 'none' },
       'bytes' in moves[0] && { head: 'Size', isNumber: true, cell: (moved) => size(moved.bytes) },
+      ...copyColumns(moves),
     ],
     moves.slice(0, 100),
     (moved) => `${moved.group}-${moved.from}-${moved.to}`,
   );
+}
+
+/** @param {{ copied_bytes: number, remaining_bytes: number, bytes_per_s: number, remaining_seconds: number | null }} copies */
+function describeCopies({ copied_bytes: copied, remaining_bytes: left, bytes_per_s: rate, remaining_seconds: seconds }) {
+  const time = seconds === null ? 'time left unknown' : `about ${age(1_000 * seconds)} at ${size(rate)}/s`;
+  return `${size(copied)} copied, ${size(left)} left, ${time}.`;
 }
 
 /** Returns a phrase for each kind of change in a plan. @param {any} plan */

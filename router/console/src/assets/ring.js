@@ -7,7 +7,7 @@ import { field, percent, shown, utf8 } from './bytes.js';
 import { every } from './page.js';
 import { ring } from './picture.js';
 import { keyOf, splitDirectories } from './splits.js';
-import { Pager, act, labelled, percentage, cliHint, formValues, table } from './ui.js';
+import { Pager, act, labelled, percentage, cliHint, formValues, size, table } from './ui.js';
 import { h, patch } from './view.js';
 
 const REFRESH = 1_000;
@@ -108,7 +108,7 @@ export async function show(page) {
     if (isNew) splits = await get('/v1/splits', signal);
     state = now;
     vnodes = await read(now.epoch);
-    if (isNew) draw();
+    if (isNew || now.progress) draw();
   });
 }
 
@@ -124,10 +124,20 @@ export function moving({ moves, planned, paused }) {
       { head: 'To', cell: (move) => [swatch(move.to), move.to] },
       { head: 'Vnodes', isNumber: true, cell: (move) => move.vnodes || ['keys of ', keyOf(move, 'prefix')] },
       { head: 'State', cell: (move) => move.state },
+      ...copyColumns(rows),
     ],
     rows.slice(0, 50),
     (move) => `${move.change ?? 'p'}-${move.from}-${move.to}`,
   );
+}
+
+/** Returns the columns with the progress of each copy, unless no row has any. @param {any[]} rows */
+export function copyColumns(rows) {
+  if (!rows.some((row) => 'copied_bytes' in row)) return [];
+  return [
+    { head: 'Copied', isNumber: true, cell: (/** @type {any} */ row) => size(row.copied_bytes) },
+    { head: 'Left', isNumber: true, cell: (/** @type {any} */ row) => size(row.remaining_bytes) },
+  ];
 }
 
 /** @param {any} home */

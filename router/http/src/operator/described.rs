@@ -199,9 +199,12 @@ fn row() -> Value {
 
 fn of_rebalancing() -> Vec<Operation> {
     let (plan, explain) = ("/v1/rebalance/plan", "/v1/rebalance/explain");
-    let moved = fields().numbers("change from to vnodes");
+    let moved = fields().numbers("change from to vnodes copied_bytes? remaining_bytes?");
     let moved = moved.has("state", word("copying cleaning"));
     let moved = moved.key_names("prefix");
+    let replica = fields().numbers("group from to copied_bytes? remaining_bytes?");
+    let progress = fields().numbers("copied_bytes remaining_bytes bytes_per_s");
+    let progress = progress.has("remaining_seconds", or_null(number()));
     let rebalance = fields()
         .numbers("epoch")
         .booleans("paused")
@@ -210,7 +213,8 @@ fn of_rebalancing() -> Vec<Operation> {
         .list("range_moves?", splits::range_move_schema())
         .list("emptying", number())
         .list("draining?", fields().numbers("node replicas"))
-        .list("replica_moves?", fields().numbers("group from to"))
+        .list("replica_moves?", replica)
+        .has("progress?", progress)
         .list("groups", share());
     let planned = fields().numbers("group");
     let planned = fields()

@@ -23,6 +23,8 @@ pub(super) use self::key::named;
 pub(super) use self::key_names::{KeyNames, unescape};
 pub(super) use self::seen::no_map;
 
+use std::time::Duration;
+
 use caucus_access::Frontend;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Explain, Forecast};
@@ -33,6 +35,9 @@ use tokio::time::Instant;
 use self::seen::ObservedCluster;
 use super::problem::{Code, Problem};
 use crate::call::HttpCall;
+
+/// The status of rebalancing omits its progress if the placement leader does not respond within this time.
+const PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);
 
 async fn cluster(call: HttpCall<'_>) -> Result<Value, Problem> {
     let seen = ObservedCluster::observe(&call.views.system).await?;
@@ -133,7 +138,14 @@ async fn ring(call: HttpCall<'_>) -> Result<Value, Problem> {
 
 async fn rebalance(call: HttpCall<'_>) -> Result<Value, Problem> {
     let map = call.views.system.map().ok_or_else(seen::no_map)?;
-    Ok(ring::rebalance(&map, &KeyNames::of(call.frontend)))
+    let mut progress = None;
+    if ring::may_have_progress(&map) {
+        let deadline = Instant::now() + PROGRESS_TIMEOUT;
+        let reported = call.views.system.placement_report(deadline).await;
+        progress = reported.and_then(|it| it.progress);
+    }
+    let names = KeyNames::of(call.frontend);
+    Ok(ring::rebalance(&map, &names, progress.as_ref()))
 }
 
 async fn plan(call: HttpCall<'_>) -> Result<Value, Problem> {

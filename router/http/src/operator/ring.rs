@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use caucus_api::placement::{Load, OperationResult, PlannedMove, VnodeLoad};
-use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId, Vnode, VnodeMove};
+use caucus_api::placement::{Load, OperationResult, PlannedMove, RebalanceProgress, VnodeLoad};
+use caucus_ring::{ClusterMap, FormatLevel, GroupId, NodeId, ReplicaId, Vnode, VnodeMove};
 use serde_json::{Value, json};
 
 use super::top::rounded;
@@ -143,11 +143,39 @@ fn running_move(map: &ClusterMap, number: u64, known: &VnodeMove, names: &KeyNam
     described
 }
 
-/// Describes current and planned moves, and each group's share.
-pub(super) fn rebalance(map: &ClusterMap, names: &KeyNames) -> Value {
+/// Whether the placement leader may have progress to report.
+pub(super) fn may_have_progress(map: &ClusterMap) -> bool {
+    let (pending, directories) = (map.pending(), &map.splits().directories);
+    let is_idle = pending.moves.is_empty()
+        && pending.planned.is_empty()
+        && pending.replicas.is_empty()
+        && pending.emptying.is_empty()
+        && pending.draining.is_empty()
+        && directories.iter().all(|it| it.target.is_none());
+    !is_idle && pending.supports(FormatLevel::Release0_6)
+}
+
+/// Adds the progress of a running move or membership change, if it is known.
+fn with_copy(mut described: Value, change: u64, progress: Option<&RebalanceProgress>) -> Value {
+    let mut copies = progress.into_iter().flat_map(|it| &it.copies);
+    if let Some(copy) = copies.find(|it| it.change == change) {
+        described["copied_bytes"] = json!(copy.copied_bytes);
+        described["remaining_bytes"] = json!(copy.remaining_bytes);
+    }
+    described
+}
+
+/// Describes current and planned moves, their progress, and each group's share.
+pub(super) fn rebalance(
+    map: &ClusterMap,
+    names: &KeyNames,
+    progress: Option<&RebalanceProgress>,
+) -> Value {
     let pending = map.pending();
     let moves = pending.moves.iter();
-    let moves = moves.map(|(number, known)| running_move(map, *number, known, names));
+    let moves = moves.map(|(number, known)| {
+        with_copy(running_move(map, *number, known, names), *number, progress)
+    });
     let planned = pending.planned.iter().map(|planned| {
         json!({
             "from": planned.from.0,
@@ -155,7 +183,7 @@ pub(super) fn rebalance(map: &ClusterMap, names: &KeyNames) -> Value {
             "vnodes": planned.vnodes.len(),
         })
     });
-    let described = json!({
+    let mut described = json!({
         "epoch": map.epoch().0,
         "paused": pending.is_paused,
         "moves": moves.collect::<Vec<_>>(),
@@ -163,12 +191,21 @@ pub(super) fn rebalance(map: &ClusterMap, names: &KeyNames) -> Value {
         "emptying": pending.emptying,
         "groups": group_shares(map),
     });
+    if let Some(progress) = progress {
+        described["progress"] = json!({
+            "copied_bytes": progress.copied_bytes,
+            "remaining_bytes": progress.remaining_bytes,
+            "bytes_per_s": progress.bytes_per_second,
+            "remaining_seconds": progress.remaining_seconds,
+        });
+    }
     let groups = || map.groups().iter().chain([map.placement()]);
     let replicas = groups().filter_map(|group| {
         let change = pending.replicas.get(&group.id)?;
         let node = |id: Option<ReplicaId>| Some(group.replica(id?)?.node.0);
         let [from, to] = [change.leaves, change.joins].map(|id| node(id).unwrap_or(0));
-        Some(json!({ "group": group.id.0, "from": from, "to": to }))
+        let row = json!({ "group": group.id.0, "from": from, "to": to });
+        Some(with_copy(row, change.number, progress))
     });
     let draining = pending.draining.iter().filter_map(|node| {
         let left = groups().filter(|it| it.replica_on(*node).is_some()).count();

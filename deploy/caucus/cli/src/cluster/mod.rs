@@ -30,7 +30,7 @@ use crate::targeted::Targeted;
 use crate::terminal::{self, items, units};
 
 use self::health::WaitArgs;
-use self::progress::MoveProgressBar;
+use self::progress::{MoveProgressBar, copy_progress};
 pub use self::ring::{Ring, Vnode};
 pub(crate) use self::ring::{ring, vnode};
 
@@ -377,7 +377,7 @@ async fn poll(
         match endpoints.send_for_json(&get(path)).await {
             Ok(shown) => match left(&shown) {
                 Ok(0) => break,
-                Ok(left) => progress.show(left),
+                Ok(left) => progress.show(left, &copy_progress(&endpoints).await),
                 Err(failure) if current == Some(endpoints.in_use()) => return Err(failure),
                 Err(_) => current = current_endpoint(&endpoints).await,
             },

@@ -23,6 +23,7 @@ pub(super) fn shorten(response: &mut Value) {
     flatten_directories(response, "directories");
     flatten_directories(response, "splits");
     omit_plan_details(response);
+    omit_progress(response);
     match response {
         Value::Array(items) => items.iter_mut().for_each(shorten_item),
         _ if response.get("groups").or(response.get("steps")).is_some() => {
@@ -44,6 +45,21 @@ fn omit_plan_details(response: &mut Value) {
     if response.get("steps").or(response.get("plan")).is_some() {
         list(response, "steps").for_each(omit);
         list(response, "replicas").for_each(omit);
+        omit(response);
+    }
+}
+
+/// Keeps the lines and columns that scripts expect of the status of rebalancing.
+fn omit_progress(response: &mut Value) {
+    let omit = |item: &mut Value| {
+        if let Some(fields) = item.as_object_mut() {
+            let omitted = ["progress", "copied_bytes", "remaining_bytes"];
+            fields.retain(|name, _| !omitted.contains(&&**name));
+        }
+    };
+    if response.get("moves").is_some() {
+        list(response, "moves").for_each(omit);
+        list(response, "replica_moves").for_each(omit);
         omit(response);
     }
 }
@@ -163,6 +179,15 @@ mod tests {
         let mut other = json!({"error": 1});
         shorten(&mut other);
         assert_eq!(other, json!({"error": 1}));
+    }
+
+    #[test]
+    fn piped_output_omits_the_progress_of_rebalancing() {
+        let rows = json!([{"to": 4, "copied_bytes": 1, "remaining_bytes": 2}]);
+        let mut status = json!({"moves": rows, "replica_moves": rows, "progress": {}});
+        shorten(&mut status);
+        let rows = json!([{"to": 4}]);
+        assert_eq!(status, json!({"moves": rows, "replica_moves": rows}));
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub(super) async fn run(args: VerifyArgs, target: &ClientArgs) -> Result<(), Fat
     let mut progress = MoveProgressBar::of("groups");
     let mut results = Vec::new();
     for &group in &groups {
-        progress.show((groups.len() - results.len()) as u64);
+        progress.show((groups.len() - results.len()) as u64, &Value::Null);
         let check = verify(target, group).await?;
         results.push(VerifiedGroup {
             group,

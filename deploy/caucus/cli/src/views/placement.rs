@@ -6,7 +6,7 @@ use super::cluster::{FOLLOW_MOVES, replica_nodes};
 use super::health::{bullet, remedy};
 use super::view::{CommandView, Renderer};
 use crate::terminal::CellFormat::{Bytes, Count, Name, Rate, Seconds, Share, With};
-use crate::terminal::{Column, Tone, items, plain};
+use crate::terminal::{Column, Tone, items, plain, units};
 
 pub(super) const VIEWS: &[(&str, Renderer)] = &[
     ("vnode list", |v| {
@@ -61,6 +61,8 @@ const MOVES: &[Column] = &[
     ("Vnodes", "vnodes", With(vnode_count)),
     ("Share", "arc_share", Share),
     ("Size", "bytes", Bytes),
+    ("Copied", "copied_bytes", Bytes),
+    ("Left", "remaining_bytes", Bytes),
     ("Directory", "prefix", Name),
     ("Start", "start", Name),
     ("End", "end", Name),
@@ -72,7 +74,16 @@ const REPLICA_MOVES: &[Column] = &[
     ("From node", "from", With(node_or_none)),
     ("To node", "to", With(node_or_none)),
     ("Size", "bytes", Bytes),
+    ("Copied", "copied_bytes", Bytes),
+    ("Left", "remaining_bytes", Bytes),
     ("Drain", "drain", Name),
+];
+
+const PROGRESS: &[Column] = &[
+    ("Copied", "progress.copied_bytes", Bytes),
+    ("Left to copy", "progress.remaining_bytes", Bytes),
+    ("Copy rate", "progress.bytes_per_s", With(byte_rate)),
+    ("Time left", "progress.remaining_seconds", Seconds),
 ];
 
 const NEW_GROUPS: &[Column] = &[("Group", "group", Name), ("Nodes", "nodes", Name)];
@@ -91,6 +102,10 @@ fn node_or_none(node: &Value) -> String {
         Some(0) => "none".to_owned(),
         _ => plain(node),
     }
+}
+
+fn byte_rate(rate: &Value) -> String {
+    format!("{}/s", units::bytes(rate.as_f64().unwrap_or(0.0)))
 }
 
 fn vnode_count(vnodes: &Value) -> String {
@@ -188,6 +203,9 @@ fn moves(v: &mut CommandView<'_>) {
             ("Data to copy", "bytes", Bytes),
             ("Estimated duration", "estimated_seconds", Seconds),
         ]);
+    }
+    if v.response["progress"].is_object() {
+        v.fields(PROGRESS);
     }
     let sections = [
         ("New groups", "new_groups", NEW_GROUPS),

@@ -184,4 +184,21 @@ mod tests {
         find("topic fetch").unwrap()(&mut view);
         assert!(view.screen.text().contains("Retention has removed 3"));
     }
+
+    #[test]
+    fn the_status_of_rebalancing_shows_its_progress() {
+        let response = serde_json::json!({
+            "moves": [{"from": 1, "to": 4, "copied_bytes": 100, "remaining_bytes": 200}],
+            "progress": {"copied_bytes": 300, "remaining_bytes": 900, "bytes_per_s": 10, "remaining_seconds": 90},
+        });
+        let mut view = CommandView {
+            screen: Screen::of_width(100),
+            response: &response,
+            arguments: &ArgMatches::default(),
+        };
+        find("rebalance").unwrap()(&mut view);
+        for figure in ["100 B", "200 B", "300 B", "900 B", "10 B/s", "1m30s"] {
+            assert!(view.screen.text().contains(figure), "{figure}");
+        }
+    }
 }
