@@ -24,8 +24,12 @@ struct GroupShare {
 
 impl GroupShare {
     /// Returns the load that balancing should leave in the group: the mean, unless the group has a larger *hot spot*. A hot
-    /// spot is the load that cannot move, plus one vnode that would overload any other group too.
+    /// spot is the load that cannot move, plus one vnode that would overload any other group too. If both exceed the mean,
+    /// they are two hot spots, and the vnode belongs in another group.
     fn target(&self, mean: u64) -> u64 {
+        if self.fixed > mean {
+            return self.fixed;
+        }
         let heaviest = self.vnodes.first().map_or(0, |(weight, _)| *weight);
         let oversized = if heaviest > mean { heaviest } else { 0 };
         mean.max(self.fixed + oversized)

@@ -55,18 +55,18 @@ fn one_plan_balances_a_doubling_of_a_hundred_groups() {
     assert_within_percent(5, &planned_loads(&catalog, &weights_with(&[])));
 }
 
-/// Returns two vnodes of the same group.
-fn neighbors(catalog: &Catalog) -> [Vnode; 2] {
+/// Returns vnodes of the same group.
+fn neighbors<const N: usize>(catalog: &Catalog) -> [Vnode; N] {
     let owners = catalog.owners();
-    let second = (1..VNODES as u16).find(|it| owners[usize::from(*it)] == owners[0]);
-    [Vnode(0), Vnode(second.unwrap())]
+    let mut same = (0..VNODES as u16).filter(|it| owners[usize::from(*it)] == owners[0]);
+    std::array::from_fn(|_| Vnode(same.next().unwrap()))
 }
 
 #[test]
 fn new_groups_get_their_share_beside_a_hot_spot_and_then_nothing_moves() {
     for is_colocated in [false, true] {
         let mut catalog = serving(VNODES, 6);
-        let pair = neighbors(&catalog);
+        let pair = neighbors::<2>(&catalog);
         let mut weights = weights_with(&pair[..1]);
         if is_colocated {
             weights = weights_with(&pair);
@@ -93,9 +93,20 @@ fn new_groups_get_their_share_beside_a_hot_spot_and_then_nothing_moves() {
 fn one_plan_separates_two_hot_vnodes_and_fills_the_new_groups() {
     let mut catalog = serving(VNODES, 6);
     add_groups(&mut catalog, 4);
-    let weights = weights_with(&neighbors(&catalog));
+    let weights = weights_with(&neighbors::<2>(&catalog));
     let loads = planned_loads(&catalog, &weights);
     assert!(loads[8] > 3 * loads[7], "{loads:?}");
     // The second hot vnode joins a group that has already received some other vnodes.
     assert_within_percent(10, &loads[..8]);
+}
+
+#[test]
+fn a_hot_vnode_leaves_the_group_of_a_hot_spot_that_cannot_move() {
+    let catalog = serving(VNODES, 6);
+    let hot = neighbors::<3>(&catalog);
+    let mut weights = weights_with(&hot);
+    weights.colocated = hot[..2].iter().copied().collect();
+    let moves = balance(&catalog, &weights);
+    let is_moved = hot.map(|vnode| moves.iter().any(|it| it.vnodes.contains(vnode)));
+    assert_eq!(is_moved, [false, false, true]);
 }
