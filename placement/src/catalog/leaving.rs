@@ -16,15 +16,19 @@ impl Catalog {
         Some(Command::ChangeNode(node, NodeChange::FinishRemoval))
     }
 
-    /// Checks that the groups can still reach a changed replication factor without a node. The leader calls this before it
-    /// proposes a drain. The command itself counts only the current voters, as it does in earlier releases.
+    /// Checks that the data groups can still reach a changed replication factor without a node. The placement group is
+    /// exempt, because it grows only if enough nodes exist.
+    ///
+    /// The leader calls this before it proposes a drain. The command itself counts only the current voters, as it does in
+    /// earlier releases.
     pub(crate) fn check_resizing_without(&self, node: NodeId) -> Result<(), Refusal> {
         let cluster = self.cluster.as_ref();
         let Some(cluster) = cluster.filter(|it| !it.pending.draining.contains(&node)) else {
             return Ok(());
         };
         let resizing = cluster.pending.resizing.iter().copied();
-        for group in resizing.filter(|group| cluster.can_hold(*group, node)) {
+        let data = resizing.filter(|group| *group != GroupId::PLACEMENT);
+        for group in data.filter(|group| cluster.can_hold(*group, node)) {
             let needed = cluster.replicas_wanted(group);
             let rest = cluster.eligible_nodes(group) - 1;
             if needed > rest {

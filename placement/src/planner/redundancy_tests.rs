@@ -132,6 +132,20 @@ fn a_drain_must_leave_enough_nodes_for_a_raised_factor() {
 }
 
 #[test]
+fn a_drain_may_keep_the_placement_group_below_a_raised_factor() {
+    let mut nodes = [(Roles::ALL, ""); 6];
+    nodes[5].0.placement = false;
+    let mut catalog = catalog(64, 3, &nodes);
+    let raise = Command::RaiseLevel(FormatLevel::LATEST.number());
+    let create = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
+    for command in [raise, create, Command::SetReplication(5)] {
+        apply(&mut catalog, command);
+    }
+    assert!(catalog.pending().resizing.contains(&GroupId::PLACEMENT));
+    assert_eq!(catalog.check_resizing_without(NodeId(5)), Ok(()));
+}
+
+#[test]
 fn a_disputed_group_does_not_delay_the_replicas_of_other_groups() {
     let mut catalog = five_nodes();
     let mut health = Health {
