@@ -86,6 +86,8 @@ enum AttemptLimit {
     Timeout(Duration),
     /// Until the caller leaves. The attempt has its own link, whose end cancels the replica's work.
     Caller,
+    /// Like `Caller`, but only while the replica responds to heartbeats.
+    Silence,
 }
 
 /// The result of one attempt on one replica.
@@ -296,14 +298,15 @@ impl PlacementClient {
     ) -> Result<PlacementResponseBody, PlacementError> {
         let short = AttemptLimit::Timeout(ATTEMPT_TIMEOUT);
         let limit = match (is_planning(request), is_repeatable(request)) {
-            (true, _) => AttemptLimit::Caller,
+            (true, true) => AttemptLimit::Silence,
+            // Only this attempt can return the outcome of the plan.
+            (true, false) => AttemptLimit::Caller,
             // A change of accounts may wait for a dead node.
             (false, false) => AttemptLimit::Timeout(ATTEMPT_TIMEOUT + ACCOUNTS_ACK_TIMEOUT),
             (false, true) => return self.search(request, short, search).await,
         };
         // A probe finds the leader first, so that the long attempt is not spent on a stalled replica.
-        let body = Some(PlacementRequestBody::LastGranted(LastGranted::default()));
-        self.search(&Request { body }, short, search).await?;
+        self.search(&probe(), short, search).await?;
         self.search(request, limit, search).await
     }
 
@@ -386,6 +389,7 @@ impl PlacementClient {
             }
             // The box keeps the state of a connection attempt out of the future of every call.
             AttemptLimit::Caller => Box::pin(self.call_on_own_link(&peer, request_body)).await,
+            AttemptLimit::Silence => Box::pin(self.call_until_silent(&peer, request_body)).await,
         };
         let answer = match called {
             Ok(answer) => answer,
@@ -433,8 +437,34 @@ impl PlacementClient {
         response.await
     }
 
+    async fn call_until_silent(&self, peer: &Peer, body: Bytes) -> Result<Bytes, CallError> {
+        tokio::select! {
+            biased;
+            response = self.call_on_own_link(peer, body) => response,
+            error = failed_heartbeat(peer) => Err(error),
+        }
+    }
+
     fn known(&self) -> MutexGuard<'_, KnownReplicas> {
         self.shared.known.lock().expect("the mutex is not poisoned")
+    }
+}
+
+/// Returns a request that changes nothing, and that only the leader can serve.
+fn probe() -> Request {
+    let body = Some(PlacementRequestBody::LastGranted(LastGranted::default()));
+    Request { body }
+}
+
+/// Sends heartbeats to a replica, and returns the error of the first one that receives no response.
+async fn failed_heartbeat(peer: &Peer) -> CallError {
+    let body = Bytes::from(probe().encode_to_vec());
+    loop {
+        sleep(ATTEMPT_TIMEOUT).await;
+        let heartbeat = peer.call(Service::Placement, body.clone(), ATTEMPT_TIMEOUT);
+        if let Err(error) = heartbeat.await {
+            return error;
+        }
     }
 }
 

@@ -298,3 +298,27 @@ async fn a_request_for_a_plan_closes_its_own_link_when_the_caller_leaves() {
         assert!(!shared.is_gone());
     }
 }
+
+#[tokio::test]
+async fn a_forecast_is_resent_only_after_its_replica_has_missed_a_heartbeat() {
+    let (mut other, mut leader) = (Server::start().await, Server::start().await);
+    let client = client(&[&other, &leader]);
+    let operation = Some(Operation::Forecast(Default::default()));
+    let request = PlacementRequestBody::Operate(Operate { operation });
+    let pending = tokio::spawn(async move { client.call(request, soon()).await });
+    let (link, probe) = other.next().await;
+    answer(&link, &probe, error(Code::NotLeader, &leader.addr));
+    let (shared, probe) = leader.next().await;
+    answer(&shared, &probe, last_granted(1));
+    let (own, forecast) = leader.next().await;
+    let (_, heartbeat) = leader.next().await;
+    answer(&shared, &heartbeat, last_granted(1));
+    let (_, missed) = leader.next().await;
+    assert_eq!(missed.body, probe.body);
+    let (link, resent) = other.next().await;
+    assert_eq!(resent.body, forecast.body);
+    let response = PlacementResponseBody::OperationResult(Box::default());
+    answer(&link, &resent, response.clone());
+    assert_eq!(pending.await.unwrap(), Ok(response));
+    tokio::time::timeout_at(soon(), own.gone()).await.unwrap();
+}
