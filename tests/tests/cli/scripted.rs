@@ -113,6 +113,28 @@ fn the_history_decides_the_outcome_of_a_plan_without_a_response() {
 }
 
 #[test]
+fn the_plan_of_another_operator_does_not_count_as_the_saved_plan() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let plan = r#"{"epoch": 5, "steps": [{"from": 1, "to": 2, "vnodes": [0]}]}"#;
+    std::fs::write(file.path(), plan).expect("a plan");
+    for (to, owner, code, message) in [
+        (2, 1, 0, "the history shows that plan 7"),
+        (3, 2, 0, "the history shows that plan 7"),
+        (3, 1, 1, "may be another plan"),
+    ] {
+        let node = scripted_node(&format!(
+            r#"/v1/rebalance/history []
+            /v1/rebalance/apply truncated
+            /v1/rebalance/history [{{"plan": 7, "origin": "apply"}}]
+            /v1/rebalance {{"planned": [{{"from": 1, "to": {to}}}], "groups": [{{"group": 1}}]}}
+            /v1/vnodes [{{"vnode": 0, "group": {owner}}}]"#
+        ));
+        let args = format!("rebalance apply {}", file.path().display());
+        run_at(&node, &args).assert_stderr(code, &[message]);
+    }
+}
+
+#[test]
 fn a_change_of_the_source_invalidates_a_confirmation() {
     for args in ["promote --force", "detach"] {
         let node = scripted_node(

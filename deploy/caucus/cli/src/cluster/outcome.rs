@@ -105,6 +105,17 @@ pub(super) fn owner<'a>(vnodes: &'a Value, vnode: &Value) -> Option<&'a Value> {
     vnodes.get(vnode.as_u64()? as usize)?.get("group")
 }
 
+/// Whether a vnode move of a plan is queued, running or complete. The removal of its source group may choose another destination.
+pub(super) fn is_accepted(step: &Value, status: &Value, vnodes: &Value) -> bool {
+    let (from, to) = (&step["from"], &step["to"]);
+    let (running, queued) = (items(&status["moves"]), items(&status["planned"]));
+    let (mut pending, groups) = (running.iter().chain(queued), items(&status["groups"]));
+    pending.any(|it| it["from"] == *from && it["to"] == *to)
+        || misplaced(std::slice::from_ref(step), vnodes) == 0
+        || items(&status["emptying"]).contains(from)
+        || groups.iter().all(|it| it["group"] != *from)
+}
+
 fn misplaced(steps: &[Value], vnodes: &Value) -> usize {
     let of_step = |step: &Value| {
         let moved = items(&step["vnodes"]).iter();

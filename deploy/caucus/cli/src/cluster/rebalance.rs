@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{outcome, print_response, show};
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Ask, Error};
+use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::OutputFormat;
@@ -78,19 +78,21 @@ pub(crate) async fn rebalance(args: Rebalance) -> Result<(), Fatal> {
 
 async fn apply(args: &Rebalance) -> Result<(), Fatal> {
     let target = &args.target;
-    let mut has_replica_moves = false;
-    let mut wanted = Ask::new(Method::POST, "/v1/rebalance/apply".to_owned());
-    if let Some(file) = &args.plan {
-        let mut plan = read(file)?;
-        if args.undo {
-            let now = target.fetch(&get("/v1/rebalance")).await?;
-            let vnodes = target.fetch(&get("/v1/vnodes")).await?;
-            reverse(&mut plan, &now["epoch"], &vnodes);
-        }
-        has_replica_moves = !items(&plan["replicas"]).is_empty();
-        wanted = wanted.body(plan.to_string());
+    let mut saved = args.plan.as_deref().map(read).transpose()?;
+    let endpoints = target.cluster.connect()?;
+    let history = match endpoints.send_for_json(&get(outcome::HISTORY)).await {
+        Ok(history) => Some(history),
+        Err(error) if error.is_retryable() => return Err(error.into()),
+        // An earlier release has no history, and the user may lack the permission to read it.
+        Err(_) => None,
+    };
+    if let (Some(plan), true) = (&mut saved, args.undo) {
+        let now = endpoints.send_for_json(&get(outcome::STATUS)).await?;
+        let vnodes = endpoints.send_for_json(&get("/v1/vnodes")).await?;
+        reverse(plan, &now["epoch"], &vnodes);
     }
-    let response = start(target, &wanted).await?;
+    let has_replica_moves = saved.iter().any(|it| !items(&it["replicas"]).is_empty());
+    let response = start(&endpoints, saved.as_ref(), history.as_ref()).await?;
     show(response.clone(), target.output)?;
     let has_steps = response["steps"].is_array();
     if has_replica_moves && has_steps && items(&response["replicas"]).is_empty() {
@@ -108,29 +110,63 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
     }
 }
 
-/// Starts a plan. If the outcome is unknown and the history has a new plan, the result has only that plan's ID.
-async fn start(target: &ClientArgs, request: &Ask) -> Result<Value, Fatal> {
-    let (endpoints, history) = (target.cluster.connect()?, get(outcome::HISTORY));
-    // An earlier release has no history, and the user may lack the permission to read it.
-    let before = endpoints.send_for_json(&history).await.ok();
-    let error = match endpoints.send_for_json(request).await {
+/// Starts a saved plan or a new one. If the outcome is unknown and a matching plan has started since the `history`, the result has
+/// only that plan's ID.
+async fn start(
+    endpoints: &Endpoints,
+    saved: Option<&Value>,
+    history: Option<&Value>,
+) -> Result<Value, Fatal> {
+    let mut request = Ask::new(Method::POST, "/v1/rebalance/apply".to_owned());
+    if let Some(plan) = saved {
+        request = request.body(plan.to_string());
+    }
+    let error = match endpoints.send_for_json(&request).await {
         Ok(response) => return Ok(response),
         Err(error) => error,
     };
-    let is_unknown = match &error {
-        Error::NoAnswer { unsent, .. } => !*unsent,
-        Error::Refused(problem) => matches!(problem.code.as_str(), "unavailable" | "deadline"),
-    };
-    if is_unknown
-        && let Some(before) = before
-        && let Ok(after) = endpoints.send_for_json(&history).await
+    if has_unknown_outcome(&error)
+        && let Some(before) = history
+        && let Ok(after) = endpoints.send_for_json(&get(outcome::HISTORY)).await
         && let Some(id) = last_applied(&after)
-        && Some(id) > last_applied(&before)
+        && Some(id) > last_applied(before)
     {
-        notice!("the response was lost, but the history shows that plan {id} has started");
-        return Ok(serde_json::json!({ "plan": id }));
+        let is_match = match saved {
+            Some(plan) => has_started(endpoints, plan).await.unwrap_or(false),
+            None => true,
+        };
+        if is_match {
+            notice!("the response was lost, but the history shows that plan {id} has started");
+            return Ok(serde_json::json!({ "plan": id }));
+        }
+        notice!("plan {id} has started, but it may be another plan: check `caucus rebalance`");
     }
     Err(error.into())
+}
+
+fn has_unknown_outcome(error: &Error) -> bool {
+    match error {
+        Error::NoAnswer { unsent, .. } => !*unsent,
+        // The code of a proxy's error is its HTTP status.
+        Error::Refused(problem) => {
+            matches!(problem.code.as_str(), "unavailable" | "deadline")
+                || problem.code.starts_with('5')
+        }
+    }
+}
+
+/// Whether the state of the cluster agrees with the start of a saved plan. The history does not show who has applied a plan.
+async fn has_started(endpoints: &Endpoints, plan: &Value) -> Result<bool, Error> {
+    let steps = items(&plan["steps"]);
+    if steps.is_empty() {
+        // A plan without changes has no record in the history.
+        let others = ["replicas", "new_groups", "removed_groups", "range_moves"];
+        return Ok(others.iter().any(|name| !items(&plan[*name]).is_empty()));
+    }
+    let status = endpoints.send_for_json(&get(outcome::STATUS)).await?;
+    let vnodes = endpoints.send_for_json(&get("/v1/vnodes")).await?;
+    let is_accepted = |step: &Value| outcome::is_accepted(step, &status, &vnodes);
+    Ok(steps.iter().all(is_accepted))
 }
 
 fn last_applied(history: &Value) -> Option<u64> {
