@@ -381,7 +381,15 @@ impl RemoteNode {
         buffer: &mut BytesMut,
     ) -> Vec<Frame> {
         let mut frames = Vec::with_capacity(1);
+        let sizes = requests.iter().map(|it| payload_bytes(&it.request));
+        let mut remaining_bytes: usize = sizes.sum();
         for unsent in requests.iter() {
+            let bytes = payload_bytes(&unsent.request);
+            if buffer.is_empty() {
+                // A buffer that grows within a frame copies the requests that it already holds.
+                buffer.reserve(remaining_bytes.min(FRAME_BYTES_AIM + bytes));
+            }
+            remaining_bytes -= bytes;
             message::encode(1, &unsent.request, buffer);
             if buffer.len() >= FRAME_BYTES_AIM {
                 frames.push(self.close_frame(buffer));
