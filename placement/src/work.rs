@@ -10,7 +10,7 @@ use caucus_ring::{ClusterMap, GroupId, NodeId, Vnode};
 
 use crate::catalog::Catalog;
 use crate::colocation::{ColocationInputs, ColocationTracker};
-use crate::planner::{GROUP_COST_MIN, PlannerLimits, VnodeLoad, Weights};
+use crate::planner::{CopyKind, GROUP_COST_MIN, PlannerLimits, VnodeLoad, Weights};
 use crate::progress::{CopyTracker, WorkTracker};
 use crate::scheduler::{Action, Decision, DiskReserves, Health, Policy, Timers};
 use crate::split_tracker::{SplitConditions, SplitTracker};
@@ -150,10 +150,16 @@ impl LoadTracker {
         };
         let splits = self.splits.propose(catalog, map, conditions, now);
         health.from_samples.extend(splits);
-        health.move_bytes = self.splits.move_bytes(map, |vnode, group| {
+        let stored = |vnode: Vnode, group: GroupId| {
             let part = self.vnodes.get(&(vnode, group.0));
             let known = part.or_else(|| self.vnodes.get(&(vnode, 0)));
             known.map_or(0, |it| it.now.bytes)
+        };
+        health.move_bytes = self.splits.move_bytes(map, stored);
+        // The size samples are uncompressed already, so the ratio applies only to the size on disk.
+        health.range_copy_bytes = self.splits.move_bytes(map, |vnode, group| {
+            let bytes = stored(vnode, group);
+            self.copies.costs.bytes(CopyKind::Move, group, bytes)
         });
         let (mut whole, mut ranges) = (BTreeMap::new(), Vec::new());
         for ((vnode, group), known) in &self.vnodes {

@@ -159,7 +159,7 @@ impl PlanningInputs {
         steps: &PlanSteps,
     ) -> OperationResult {
         let plan = steps.to_message(catalog.epoch());
-        let range_bytes = health.move_bytes.values().sum();
+        let range_bytes = health.range_copy_bytes.values().sum();
         let estimate = planner::estimate(catalog, steps, &health.weights, range_bytes, self.limits);
         OperationResult {
             level: catalog.pending().level,

@@ -65,7 +65,7 @@ impl CopyCosts {
     }
 }
 
-/// Assumes that only vnode moves overlap, and that each step takes one more second.
+/// Assumes that only vnode moves overlap, and that each step takes one more second. `range_bytes` is what the range moves send.
 pub(crate) fn estimate(
     catalog: &Catalog,
     steps: &PlanSteps,
@@ -83,7 +83,7 @@ pub(crate) fn estimate(
     let move_bytes = Vec::from_iter(steps.moves.iter().map(of_move));
     let replica_bytes = Vec::from_iter(steps.replicas.iter().map(of_replica));
     let ranges = u64::from(steps.has_range_moves);
-    let range_bytes = ranges * range_move_bytes(catalog, costs, range_bytes);
+    let range_bytes = ranges * range_bytes;
     let moved: u64 = move_bytes.iter().sum();
     let copied: u64 = replica_bytes.iter().sum();
     let groups = steps.new_groups.len() + steps.removed_groups.len();
@@ -99,16 +99,6 @@ pub(crate) fn estimate(
             + costs.seconds(CopyKind::Move, sequential, limits.move_bytes_per_second)
             + costs.seconds(CopyKind::Replica, copied, limits.snapshot_bytes_per_second),
     }
-}
-
-/// Converts the size of the range moves with the highest ratio of their source groups.
-fn range_move_bytes(catalog: &Catalog, costs: &CopyCosts, stored: u64) -> u64 {
-    let moves = catalog.splits().directories.iter().flat_map(|directory| {
-        let owner = catalog.owners()[usize::from(directory.vnode.0)];
-        directory.remaining_moves(owner).into_keys()
-    });
-    let sizes = moves.map(|(from, _)| costs.bytes(CopyKind::Move, from, stored));
-    sizes.max().unwrap_or(stored)
 }
 
 /// Returns the most bytes that one group sends and receives.

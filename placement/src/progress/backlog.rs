@@ -39,12 +39,13 @@ impl CopyBacklog<'_> {
         let moves = self.pending.moves.iter().filter(|it| !it.1.is_flipped);
         let moves = moves.map(|(number, known)| {
             let homes = known.vnodes.homes();
-            let ranges = self.health.move_bytes.iter();
+            let ranges = self.health.range_copy_bytes.iter();
             let ranges = ranges.filter(|(key, _)| self.moves_ranges(known, &key.0, key.1));
             let range_bytes: u64 = ranges.map(|(_, bytes)| *bytes).sum();
-            let stored = self.health.weights.bytes_of(homes.iter()) + range_bytes;
+            let stored = self.health.weights.bytes_of(homes.iter());
             let goal = CopyGoal::Owner(known.to, homes.iter().next());
-            (*number, goal, self.move_size(known.from, stored))
+            let bytes = self.move_size(known.from, stored) + range_bytes;
+            (*number, goal, bytes)
         });
         let replicas = self.pending.replicas.iter().filter_map(|(group, change)| {
             let goal = CopyGoal::Voter(*group, change.joins?);
@@ -97,10 +98,10 @@ impl CopyBacklog<'_> {
 
     fn queued_ranges(&self) -> u64 {
         let mut bytes = 0;
-        for ((prefix, groups), stored) in &self.health.move_bytes {
+        for ((prefix, groups), size) in &self.health.range_copy_bytes {
             let mut moves = self.pending.moves.values();
             if !moves.any(|known| self.moves_ranges(known, prefix, *groups)) {
-                bytes += self.move_size(groups.0, *stored);
+                bytes += *size;
             }
         }
         bytes

@@ -2,17 +2,22 @@
 
 use std::time::Duration;
 
-use caucus_api::placement::{CopyRatios, CopyReport, Load, RebalanceProgress, Report};
-use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Ring, Vnode};
+use caucus_api::placement::{
+    self as api, CopyRatios, CopyReport, DirectorySamples, GroupSamples, KeySample, Load,
+    RebalanceProgress, Report,
+};
+use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Ring, SplitMode, SplitRange, Vnode};
 
 use super::CopyTracker;
 use crate::catalog::{
     Catalog, ChangeId, ChangeReplicas, Command, MoveStep, NodeChange, Plan, PlanSteps,
+    SplitCommand, SplitTarget,
 };
 use crate::planner::scaling_tests::{cluster_of, join};
 use crate::planner::{self, PlannerLimits, VnodeLoad, Weights};
 use crate::scheduler::Health;
 use crate::scheduler::tests::healthy;
+use crate::work::LoadTracker;
 
 const MIB: u64 = 1 << 20;
 
@@ -169,6 +174,50 @@ fn a_drain_counts_each_replica_once() {
     let size = 2 * cluster.step(1, 2, 64).vnodes.len() as u64;
     let (copied, remaining, _) = cluster.shown(105);
     assert_eq!((copied, remaining), (size, 128 - size));
+}
+
+#[test]
+fn a_split_counts_compressed_keys_at_their_uncompressed_size() {
+    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let (vnode, owner) = cluster.catalog.cluster_map().unwrap().locate(b"/d/a");
+    let (start, group) = (b"/d/m".to_vec(), GroupId(owner.0 % 4 + 1));
+    cluster.apply(Command::Split(SplitCommand::SetTarget(SplitTarget {
+        prefix: b"/d/".to_vec(),
+        mode: SplitMode::Manual,
+        ranges: vec![SplitRange { start, group }],
+        is_automatic: false,
+    })));
+    let sample = |key: &'static str| KeySample {
+        key: key.into(),
+        weight: (40 * MIB) as f32,
+        ..KeySample::default()
+    };
+    let directory = DirectorySamples {
+        prefix: "/d/".into(),
+        sizes: vec![sample("/d/a"), sample("/d/z")],
+        ..DirectorySamples::default()
+    };
+    let samples = GroupSamples {
+        group: owner.0,
+        directories: vec![directory],
+        ..GroupSamples::default()
+    };
+    let mut load = Load::default();
+    load.vnodes.push(api::VnodeLoad {
+        vnode: vnode.0.into(),
+        bytes: 8 * MIB,
+        ..api::VnodeLoad::default()
+    });
+    let (catalog, now) = (&cluster.catalog, Duration::from_secs(100));
+    let (mut work, mut health) = (LoadTracker::default(), cluster.health());
+    work.copies.costs = cluster.tracker.costs.clone();
+    work.take(NodeId(1), &load, now);
+    work.splits.take(catalog, &[samples], now);
+    let map = catalog.cluster_map().unwrap();
+    work.add_load(&mut health, (catalog, &map), PlannerLimits::default(), now);
+    health.led_for = now;
+    work.copies.record(catalog, &health);
+    assert_eq!(work.copies.progress().unwrap().remaining_bytes, 40 * MIB);
 }
 
 #[test]

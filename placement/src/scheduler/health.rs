@@ -54,6 +54,8 @@ pub(crate) struct Health {
     pub(crate) without_quorum: BTreeSet<GroupId>,
     /// The estimated size of each remaining move of a split or merge.
     pub(crate) move_bytes: RangeMoveBytes,
+    /// The bytes that each of those moves sends, as the rate limit counts them.
+    pub(crate) range_copy_bytes: RangeMoveBytes,
     /// The node of the placement leader.
     pub(crate) oracle: Option<NodeId>,
     /// The nodes in the preferred zone of leaders that can lead now.
