@@ -45,13 +45,16 @@ pub(crate) struct LoadTracker {
 struct VnodeLoadRecord {
     node: NodeId,
     last_report: Duration,
+    /// Whether the node's last report has omitted the vnode.
+    is_omitted: bool,
     now: VnodeLoad,
     /// The load with request rates replaced by their moving averages.
     mean: VnodeLoad,
 }
 
 impl LoadTracker {
-    /// Records the load of the vnodes that a node serves. A vnode that the node no longer lists counts as idle.
+    /// Records the load of the vnodes that a node serves. A vnode that the node no longer lists counts as idle. A whole
+    /// vnode keeps its size for one more report, because its next leader may not have reported it yet.
     pub(crate) fn take(&mut self, node: NodeId, load: &Load, now: Duration) {
         let reported = load.vnodes.iter().filter_map(|reported| {
             let vnode = Vnode(u16::try_from(reported.vnode).ok()?);
@@ -76,16 +79,24 @@ impl LoadTracker {
             .iter_mut()
             .filter(|(_, known)| known.node == node)
         {
-            known.record_sample(reported.remove(vnode).unwrap_or_default(), now);
+            let listed = reported.remove(vnode);
+            let keeps_size = vnode.1 == 0 && !known.is_omitted;
+            let idle = VnodeLoad {
+                bytes: if keeps_size { known.now.bytes } else { 0 },
+                ..VnodeLoad::default()
+            };
+            known.is_omitted = listed.is_none();
+            known.record_sample(listed.unwrap_or(idle), now);
         }
         for (vnode, load) in reported {
             let known = self.vnodes.entry(vnode).or_insert(VnodeLoadRecord {
                 node,
                 last_report: now,
+                is_omitted: false,
                 now: load,
                 mean: load,
             });
-            known.node = node;
+            (known.node, known.is_omitted) = (node, false);
             known.record_sample(load, now);
         }
         self.vnodes.retain(|_, known| !known.is_idle());
@@ -280,6 +291,23 @@ mod tests {
         work.vnodes
             .get(&(Vnode(7), 0))
             .map(|known| known.mean.reads)
+    }
+
+    #[test]
+    fn a_vnode_keeps_its_size_until_its_next_leader_can_report_it() {
+        let (mut work, mut listed, omitted) = (LoadTracker::default(), load(0.0), Load::default());
+        listed.vnodes[0].bytes = 500;
+        for (node, report, bytes) in [
+            (1, &listed, Some(500)),
+            (1, &omitted, Some(500)),
+            (2, &listed, Some(500)),
+            (2, &omitted, Some(500)),
+            (2, &omitted, None),
+        ] {
+            work.take(NodeId(node), report, Duration::ZERO);
+            let known = work.vnodes.get(&(Vnode(7), 0));
+            assert_eq!(known.map(|it| it.now.bytes), bytes);
+        }
     }
 
     #[test]
