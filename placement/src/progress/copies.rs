@@ -23,7 +23,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 struct TrackedCopy {
     goal: CopyGoal,
     estimate: u64,
-    since: Duration,
+    /// The start of the copy, unless the copy was already running in the tracker's first round.
+    since: Option<Duration>,
     /// The last report of the latest sender.
     report: CopyReport,
     /// The bytes of the earlier senders whose copy the latest one continues.
@@ -55,6 +56,7 @@ pub(crate) struct CopyTracker {
     /// The recent totals of copied bytes, each with its time.
     samples: VecDeque<(Duration, u64)>,
     progress: Option<RebalanceProgress>,
+    has_earlier_round: bool,
 }
 
 impl CopyTracker {
@@ -99,11 +101,12 @@ impl CopyTracker {
     /// Adds the copies that have started, and removes those that have ended.
     fn follow(&mut self, backlog: &CopyBacklog<'_>, now: Duration) {
         let mut ended = std::mem::take(&mut self.running);
+        let since = std::mem::replace(&mut self.has_earlier_round, true).then_some(now);
         for (change, goal, estimate) in backlog.running() {
             let mut copy = ended.remove(&change).unwrap_or(TrackedCopy {
                 goal,
                 estimate,
-                since: now,
+                since,
                 report: CopyReport::default(),
                 resumed_bytes: 0,
             });
@@ -114,9 +117,10 @@ impl CopyTracker {
             if backlog.is_complete(change, copy.goal) {
                 // No report covers the last second of a copy, or a replica that catches up from the Raft log.
                 let bytes = copy.copied().max(copy.estimate);
-                let took = now.saturating_sub(copy.since);
                 self.completed_bytes += bytes;
-                self.costs.record_copy(copy.goal.kind(), bytes, took);
+                if let Some(took) = copy.since.map(|it| now.saturating_sub(it)) {
+                    self.costs.record_copy(copy.goal.kind(), bytes, took);
+                }
             }
         }
     }

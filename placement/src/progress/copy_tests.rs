@@ -238,6 +238,7 @@ fn a_plan_counts_uncompressed_bytes_at_the_observed_rate() {
     let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
     let steps = vec![cluster.step(3, 4, 5)];
     assert_eq!(cluster.estimate(steps.clone(), 1), (50, 1 + 5));
+    cluster.round(99);
     let change = cluster.begin_move();
     cluster.round(100);
     cluster.apply(Command::StepMove(change, MoveStep::Flip));
@@ -245,6 +246,19 @@ fn a_plan_counts_uncompressed_bytes_at_the_observed_rate() {
     cluster.apply(Command::StepMove(change, MoveStep::End));
     assert_eq!(cluster.round(121), None);
     assert_eq!(cluster.estimate(steps, 1), (50, 1 + 25));
+}
+
+#[test]
+fn a_copy_that_began_under_an_earlier_leader_yields_no_rate() {
+    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let change = cluster.begin_move();
+    cluster.round(0);
+    cluster.apply(Command::StepMove(change, MoveStep::Flip));
+    assert_eq!(cluster.shown(20), (40, 0, None));
+    assert_eq!(
+        cluster.estimate(vec![cluster.step(3, 4, 5)], 1),
+        (50, 1 + 5)
+    );
 }
 
 #[test]
