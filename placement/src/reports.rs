@@ -20,6 +20,7 @@ use crate::catalog::Catalog;
 use crate::liveness::{self, NodeLiveness, NodeState, ReportedLeader};
 use crate::parts::{PlacementClock, PlacementParts};
 use crate::planner::{self, Blocker, PlannerLimits};
+use crate::progress::CopyBacklog;
 use crate::scheduler::{Decision, Health, NodeImpairment};
 use crate::view::CatalogView;
 use crate::work::LoadTracker;
@@ -295,13 +296,16 @@ impl Reports {
         health: &Health,
         decisions: &[Decision],
     ) {
+        let backlog = CopyBacklog::new(catalog, health);
         let now = (self.clock)();
         let mut current = self.lock();
         let (_, work) = self.of(&mut current, term, now);
         work.progress
             .record(catalog, health, decisions, self.limits, now);
         work.record(catalog, health, decisions);
-        work.copies.record(catalog, health);
+        if let Some(backlog) = &backlog {
+            work.copies.record(backlog);
+        }
     }
 
     /// Returns the progress of rebalancing, as seen by the leader of `term`.

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::iter::once;
 
-use caucus_ring::{Group, GroupId, PendingChanges, ReplicaId, Vnode, VnodeMove, VnodeSet};
+use caucus_ring::{
+    FormatLevel, Group, GroupId, PendingChanges, ReplicaId, Vnode, VnodeMove, VnodeSet,
+};
 
 use crate::catalog::Catalog;
 use crate::planner::CopyKind;
@@ -27,15 +29,43 @@ impl CopyGoal {
     }
 }
 
-pub(super) struct CopyBacklog<'a> {
-    pub(super) catalog: &'a Catalog,
-    pub(super) pending: &'a PendingChanges,
+pub(crate) struct CopyBacklog<'a> {
+    catalog: &'a Catalog,
+    pending: PendingChanges,
     pub(super) health: &'a Health,
+    /// The change number, the goal and the size of each running copy.
+    pub(super) running: Vec<(u64, CopyGoal, u64)>,
+    /// The size of the accepted copies that have not started. Optional balancing counts once it is planned or running.
+    pub(super) queued_bytes: u64,
 }
 
-impl CopyBacklog<'_> {
-    /// Returns the change number, the goal and the size of each running copy.
-    pub(super) fn running(&self) -> Vec<(u64, CopyGoal, u64)> {
+impl<'a> CopyBacklog<'a> {
+    /// Returns `None` below format level 14. The call visits all vnodes for each replica to copy, so it must not hold a lock
+    /// that reports need.
+    pub(crate) fn new(catalog: &'a Catalog, health: &'a Health) -> Option<CopyBacklog<'a>> {
+        let pending = catalog.pending();
+        if !pending.supports(FormatLevel::Release0_6) {
+            return None;
+        }
+        let mut backlog = CopyBacklog {
+            catalog,
+            pending,
+            health,
+            running: Vec::new(),
+            queued_bytes: 0,
+        };
+        backlog.running = backlog.running_copies();
+        backlog.queued_bytes =
+            backlog.queued_vnodes() + backlog.queued_ranges() + backlog.queued_replicas();
+        Some(backlog)
+    }
+
+    /// Whether no copy runs or waits, and no source group is cleaning up.
+    pub(super) fn is_idle(&self) -> bool {
+        self.queued_bytes == 0 && self.running.is_empty() && self.pending.moves.is_empty()
+    }
+
+    fn running_copies(&self) -> Vec<(u64, CopyGoal, u64)> {
         let moves = self.pending.moves.iter().filter(|it| !it.1.is_flipped);
         let moves = moves.map(|(number, known)| {
             let homes = known.vnodes.homes();
@@ -69,13 +99,8 @@ impl CopyBacklog<'_> {
         }
     }
 
-    /// Returns the size of the accepted copies that have not started. Optional balancing counts once it is planned or running.
-    pub(super) fn queued_bytes(&self) -> u64 {
-        self.queued_vnodes() + self.queued_ranges() + self.queued_replicas()
-    }
-
     fn queued_vnodes(&self) -> u64 {
-        let pending = self.pending;
+        let pending = &self.pending;
         if pending.planned.is_empty() && pending.emptying.is_empty() {
             return 0;
         }
@@ -108,7 +133,7 @@ impl CopyBacklog<'_> {
     }
 
     fn queued_replicas(&self) -> u64 {
-        let (catalog, pending) = (self.catalog, self.pending);
+        let (catalog, pending) = (self.catalog, &self.pending);
         let mut counts = BTreeMap::<GroupId, usize>::new();
         let plan = catalog.applied_plan().into_iter();
         for step in plan.flat_map(|it| &it.remaining.replicas) {

@@ -4,12 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use caucus_api::placement::{CopyProgress, CopyReport, RebalanceProgress, Report};
-use caucus_ring::FormatLevel;
 
 use super::backlog::{CopyBacklog, CopyGoal};
 use crate::catalog::Catalog;
 use crate::planner::CopyCosts;
-use crate::scheduler::Health;
 
 /// A new leader has received the sizes of all groups after this time.
 const SIZES_KNOWN_AFTER: Duration = Duration::from_secs(11);
@@ -73,23 +71,14 @@ impl CopyTracker {
     }
 
     /// Records a round of the controller.
-    pub(crate) fn record(&mut self, catalog: &Catalog, health: &Health) {
-        let (pending, now) = (&catalog.pending(), health.led_for);
-        if !pending.supports(FormatLevel::Release0_6) {
-            return;
-        }
-        let backlog = CopyBacklog {
-            catalog,
-            pending,
-            health,
-        };
-        self.follow(&backlog, now);
-        let queued_bytes = backlog.queued_bytes();
-        if queued_bytes == 0 && self.running.is_empty() && pending.moves.is_empty() {
+    pub(crate) fn record(&mut self, backlog: &CopyBacklog<'_>) {
+        let now = backlog.health.led_for;
+        self.follow(backlog, now);
+        if backlog.is_idle() {
             (self.completed_bytes, self.progress) = (0, None);
             self.samples.clear();
         } else if now >= SIZES_KNOWN_AFTER {
-            self.progress = Some(self.summarize(queued_bytes, now));
+            self.progress = Some(self.summarize(backlog.queued_bytes, now));
         }
     }
 
@@ -102,7 +91,7 @@ impl CopyTracker {
     fn follow(&mut self, backlog: &CopyBacklog<'_>, now: Duration) {
         let mut ended = std::mem::take(&mut self.running);
         let since = std::mem::replace(&mut self.has_earlier_round, true).then_some(now);
-        for (change, goal, estimate) in backlog.running() {
+        for &(change, goal, estimate) in &backlog.running {
             let mut copy = ended.remove(&change).unwrap_or(TrackedCopy {
                 goal,
                 estimate,

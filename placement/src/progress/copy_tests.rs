@@ -8,7 +8,7 @@ use caucus_api::placement::{
 };
 use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Ring, SplitMode, SplitRange, Vnode};
 
-use super::CopyTracker;
+use super::{CopyBacklog, CopyTracker};
 use crate::catalog::{
     Catalog, ChangeId, ChangeReplicas, Command, MoveStep, NodeChange, Plan, PlanSteps,
     SplitCommand, SplitTarget,
@@ -96,7 +96,8 @@ impl CopyingCluster {
     fn round(&mut self, seconds: u64) -> Option<RebalanceProgress> {
         let mut health = self.health();
         health.led_for = Duration::from_secs(seconds);
-        self.tracker.record(&self.catalog, &health);
+        let backlog = CopyBacklog::new(&self.catalog, &health)?;
+        self.tracker.record(&backlog);
         self.tracker.progress()
     }
 
@@ -216,7 +217,8 @@ fn a_split_counts_compressed_keys_at_their_uncompressed_size() {
     let map = catalog.cluster_map().unwrap();
     work.add_load(&mut health, (catalog, &map), PlannerLimits::default(), now);
     health.led_for = now;
-    work.copies.record(catalog, &health);
+    let backlog = CopyBacklog::new(catalog, &health).unwrap();
+    work.copies.record(&backlog);
     assert_eq!(work.copies.progress().unwrap().remaining_bytes, 40 * MIB);
 }
 

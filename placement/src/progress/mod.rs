@@ -12,6 +12,7 @@ mod copies;
 mod inventory;
 mod tracker;
 
+pub(crate) use backlog::CopyBacklog;
 pub(crate) use copies::CopyTracker;
 pub(crate) use inventory::explain;
 pub(crate) use tracker::WorkTracker;
