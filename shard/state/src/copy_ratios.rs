@@ -28,6 +28,15 @@ pub fn measure(
     vnodes: &[VnodeLoad],
 ) -> Result<CopyRatios, Error> {
     let total: u64 = vnodes.iter().map(|it| it.bytes).sum();
+    if total == 0 {
+        return Ok(CopyRatios {
+            group,
+            move_percent: 100,
+            snapshot_percent: 100,
+        });
+    }
+    let offsets = (0..SAMPLES).map(|number| total * (2 * number + 1) / (2 * SAMPLES));
+    let sampled = Vec::from_iter(offsets.map(|offset| vnode_at(vnodes, offset)));
     // The history of vnodes that have left stays on disk, but no move copies it again.
     let of_vnode =
         |it: &VnodeLoad| keys::vnode_range(storage, state_kind::HISTORY, it.vnode as u16);
@@ -37,14 +46,9 @@ pub fn measure(
         (state_kind::CURRENT, total.saturating_sub(history)),
         (state_kind::HISTORY, history),
     ] {
-        let percent = 100.0 * bytes as f64 / (SAMPLES * total.max(1)) as f64;
-        for number in (0..SAMPLES).filter(|_| bytes > 0) {
-            let vnode = vnode_at(vnodes, total * (2 * number + 1) / (2 * SAMPLES));
-            let mut ratios = sample(engine, storage, kind, vnode)?;
-            if ratios.is_none() {
-                ratios = sample(engine, storage, kind, 0)?;
-            }
-            let (of_move, of_snapshot) = ratios.unwrap_or((1.0, 1.0));
+        if bytes > 0 {
+            let percent = 100.0 * bytes as f64 / total as f64;
+            let (of_move, of_snapshot) = mean_ratios(engine, storage, kind, &sampled)?;
             moved += percent * of_move;
             snapshot += percent * of_snapshot;
         }
@@ -54,6 +58,29 @@ pub fn measure(
         move_percent: f64::round(moved) as u32,
         snapshot_percent: f64::round(snapshot) as u32,
     })
+}
+
+/// Returns the mean ratios of a move and of a snapshot. They are zero if the disk has only deleted records of this kind.
+fn mean_ratios(
+    engine: &dyn Engine,
+    storage: StorageId,
+    kind: u8,
+    vnodes: &[u16],
+) -> Result<(f64, f64), Error> {
+    let (mut moved, mut snapshot) = (0.0_f64, 0.0_f64);
+    for repeated in vnodes.chunk_by(|one, other| one == other) {
+        let mut ratios = sample(engine, storage, kind, repeated[0])?;
+        if ratios.is_none() {
+            ratios = sample(engine, storage, kind, 0)?;
+        }
+        let Some((of_move, of_snapshot)) = ratios else {
+            break;
+        };
+        let weight = repeated.len() as f64 / vnodes.len() as f64;
+        moved += weight * of_move;
+        snapshot += weight * of_snapshot;
+    }
+    Ok((moved, snapshot))
 }
 
 /// Returns the vnode that holds the byte at `offset`, so that large vnodes are sampled more often.
@@ -149,6 +176,18 @@ mod tests {
         let ratios = measure(&engine, 1, 3, &vnodes).unwrap();
         assert_eq!((ratios.group, ratios.snapshot_percent), (3, 100));
         assert!((950..=1000).contains(&ratios.move_percent), "{ratios:?}");
+    }
+
+    #[test]
+    fn deleted_records_are_not_copied_and_an_empty_group_has_the_default_ratios() {
+        for (bytes, percent) in [(1 << 20, 0), (0, 100)] {
+            let vnode = VnodeLoad {
+                bytes,
+                ..VnodeLoad::default()
+            };
+            let ratios = measure(&MemoryEngine::new(), 1, 3, &[vnode]).unwrap();
+            assert_eq!([ratios.move_percent, ratios.snapshot_percent], [percent; 2]);
+        }
     }
 
     #[test]
