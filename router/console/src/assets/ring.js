@@ -106,9 +106,10 @@ export async function show(page) {
     const now = await get('/v1/rebalance', signal);
     const isNew = now.epoch !== state?.epoch;
     if (isNew) splits = await get('/v1/splits', signal);
+    const hasProgress = now.progress ?? state?.progress;
     state = now;
     vnodes = await read(now.epoch);
-    if (isNew || now.progress) draw();
+    if (isNew || hasProgress) draw();
   });
 }
 

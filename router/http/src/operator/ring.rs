@@ -151,6 +151,7 @@ pub(super) fn may_have_progress(map: &ClusterMap) -> bool {
         && pending.replicas.is_empty()
         && pending.emptying.is_empty()
         && pending.draining.is_empty()
+        && pending.resizing.is_empty()
         && directories.iter().all(|it| it.target.is_none());
     !is_idle && pending.supports(FormatLevel::Release0_6)
 }

@@ -377,6 +377,7 @@ async fn poll(
         match endpoints.send_for_json(&get(path)).await {
             Ok(shown) => match left(&shown) {
                 Ok(0) => break,
+                Ok(left) if path == outcome::STATUS => progress.show(left, &shown["progress"]),
                 Ok(left) => progress.show(left, &copy_progress(&endpoints).await),
                 Err(failure) if current == Some(endpoints.in_use()) => return Err(failure),
                 Err(_) => current = current_endpoint(&endpoints).await,
