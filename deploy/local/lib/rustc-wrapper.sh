@@ -5,7 +5,8 @@
 # Cargo gives a crate's tests the settings of its library. Unit tests would therefore repeat the most expensive part of the
 # build, and a profile of their own would compile every library again.
 level=()
-if [[ " $* " == *" --test "* ]]; then
+# The model of 100 nodes runs thousands of rounds of the scheduler, so its feature keeps the optimization.
+if [[ " $* " == *" --test "* && " $* " != *' feature="full-size-model" '* ]]; then
     case ${CARGO_CRATE_NAME:-} in
     # These tests search large state spaces.
     caucus_model) ;;

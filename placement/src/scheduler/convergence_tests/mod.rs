@@ -1,6 +1,10 @@
 //! Under a steady load, the scheduler reaches a fixed point, never undoes its own move, and ends no worse than it began.
+//! `lifecycle_tests` measures how long the scheduler takes after changes of the nodes.
 
+mod copies;
+mod lifecycle_tests;
 mod modelled_cluster;
+mod timed_cluster;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

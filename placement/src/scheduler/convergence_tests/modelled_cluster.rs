@@ -9,8 +9,9 @@ use caucus_api::placement::{
 use caucus_ring::{ClusterMap, FormatLevel, GroupId, NodeId};
 
 use crate::catalog::{Catalog, ChangeId, Command, MoveStep};
+use crate::controller::next_change;
 use crate::planner::{self, PlannerLimits, scaling_tests};
-use crate::scheduler::{Decision, Health, schedule};
+use crate::scheduler::{Decision, Health};
 use crate::work::LoadTracker;
 
 pub(super) const STEP: Duration = Duration::from_secs(15);
@@ -53,20 +54,31 @@ pub(super) struct ModelledCluster {
     pub(super) workloads: Vec<Workload>,
     pub(super) dead: BTreeSet<NodeId>,
     pub(super) decisions: Vec<Decision>,
-    leaders: BTreeMap<GroupId, NodeId>,
-    tracker: LoadTracker,
-    now: Duration,
+    pub(super) leaders: BTreeMap<GroupId, NodeId>,
+    pub(super) tracker: LoadTracker,
+    pub(super) limits: PlannerLimits,
+    pub(super) now: Duration,
 }
 
 impl ModelledCluster {
     pub(super) fn new() -> ModelledCluster {
+        ModelledCluster::of(scaling_tests::cluster_of(
+            128,
+            NODES,
+            4,
+            FormatLevel::LATEST,
+        ))
+    }
+
+    pub(super) fn of(catalog: Catalog) -> ModelledCluster {
         ModelledCluster {
-            catalog: scaling_tests::cluster_of(128, NODES, 4, FormatLevel::LATEST),
+            catalog,
             workloads: Vec::new(),
             dead: BTreeSet::new(),
             decisions: Vec::new(),
             leaders: BTreeMap::new(),
             tracker: LoadTracker::default(),
+            limits: PlannerLimits::default(),
             now: Duration::ZERO,
         }
     }
@@ -111,18 +123,25 @@ impl ModelledCluster {
         self.now += STEP;
         self.complete_changes();
         let (live, map) = (&planner::tests::all(&self.catalog) - &self.dead, self.map());
-        for group in self.catalog.groups() {
-            let mut voters = group.replicas.iter().map(|it| it.node);
-            if self
-                .leaders
-                .get(&group.id)
-                .is_none_or(|it| !live.contains(it) || group.replica_on(*it).is_none())
-            {
-                self.leaders
-                    .insert(group.id, voters.find(|it| live.contains(it)).unwrap());
-            }
-        }
+        self.elect(&live);
         self.report(&map);
+        let health = self.health(&live, &map);
+        let has_command = self.round(&health);
+        self.transfer_leaders(&live) || has_command
+    }
+
+    /// Replaces each leader that is down or has left its group with the group's first live voter.
+    pub(super) fn elect(&mut self, live: &BTreeSet<NodeId>) {
+        let before = std::mem::take(&mut self.leaders);
+        for group in self.catalog.groups() {
+            let voters = group.replicas.iter().filter(|it| it.role.votes());
+            let able = voters.map(|it| it.node).filter(|it| live.contains(it));
+            let leader = able.min_by_key(|it| before.get(&group.id) != Some(it));
+            self.leaders.insert(group.id, leader.unwrap());
+        }
+    }
+
+    pub(super) fn health(&mut self, live: &BTreeSet<NodeId>, map: &ClusterMap) -> Health {
         let mut health = Health {
             usable: live.clone(),
             dead: self.dead.clone(),
@@ -130,21 +149,34 @@ impl ModelledCluster {
             leaders: self.leaders.clone(),
             ..Health::default()
         };
-        let limits = PlannerLimits::default();
         self.tracker
-            .add_load(&mut health, (&self.catalog, &map), limits, self.now);
-        self.decisions = schedule(&self.catalog, &health, limits);
-        let repair = crate::scheduler::repair(&self.catalog, &health, limits);
-        let command = repair.or_else(|| self.decisions.iter().find_map(Decision::command).cloned());
+            .add_load(&mut health, (&self.catalog, map), self.limits, self.now);
+        health
+    }
+
+    /// Runs one round of the controller, and returns whether it has applied a command.
+    pub(super) fn round(&mut self, health: &Health) -> bool {
+        let (command, decisions) = next_change(&self.catalog, health, self.limits);
         let applied = command.map(|command| self.catalog.apply(command).answer.unwrap());
-        self.tracker.record(&self.catalog, &health, &self.decisions);
-        let transfers = Vec::from_iter(live.iter().filter_map(|node| self.tracker.advice(*node)));
-        self.leaders.extend(
-            transfers
-                .iter()
-                .map(|it| (GroupId(it.group), NodeId(it.to))),
-        );
-        applied.is_some() || !transfers.is_empty()
+        self.tracker.record(&self.catalog, health, &decisions);
+        self.decisions = decisions;
+        applied.is_some()
+    }
+
+    /// Performs the admitted leadership transfers that are still possible, and returns whether there were any.
+    pub(super) fn transfer_leaders(&mut self, live: &BTreeSet<NodeId>) -> bool {
+        let mut has_transferred = false;
+        for node in live {
+            if let Some(advice) = self.tracker.advice(*node)
+                && self.leaders.get(&GroupId(advice.group)) == Some(node)
+                && live.contains(&NodeId(advice.to))
+            {
+                self.leaders
+                    .insert(GroupId(advice.group), NodeId(advice.to));
+                has_transferred = true;
+            }
+        }
+        has_transferred
     }
 
     fn complete_changes(&mut self) {
