@@ -46,6 +46,11 @@ impl Copies {
         self.running.is_empty()
     }
 
+    pub(super) fn group_bytes(&self, catalog: &Catalog, group: GroupId) -> u64 {
+        let vnodes = catalog.owners().iter().zip(&self.vnode_bytes);
+        vnodes.filter(|it| *it.0 == group).map(|it| it.1).sum()
+    }
+
     /// Starts the catalog's new changes, and drops those that were rolled back.
     pub(super) fn follow(&mut self, catalog: &Catalog) {
         let (pending, earlier) = (catalog.pending(), std::mem::take(&mut self.running));
@@ -72,9 +77,8 @@ impl Copies {
                 (known.from, CopyKind::Move, MOVE_TIME, bytes)
             }
             Change::Replicas(group, _) => {
-                let vnodes = catalog.owners().iter().zip(&self.vnode_bytes);
-                let owned = vnodes.filter(|it| *it.0 == group).map(|it| it.1);
-                let bytes = pending.replicas[&group].joins.map_or(0, |_| owned.sum());
+                let joins = pending.replicas[&group].joins;
+                let bytes = joins.map_or(0, |_| self.group_bytes(catalog, group));
                 self.received_bytes += bytes;
                 (group, CopyKind::Replica, REPLICA_CHANGE_TIME, bytes)
             }
@@ -90,10 +94,10 @@ impl Copies {
 
     /// Lets the copies run for a time, and returns whether one of them has completed.
     pub(super) fn advance(&mut self, cluster: &mut ModelledCluster, time: Duration) -> bool {
-        let limiter = |it: &RunningCopy| (cluster.leaders.get(&it.source).copied(), it.kind);
-        let mut sharing = BTreeMap::<(Option<NodeId>, CopyKind), f64>::new();
+        let sender = |it: &RunningCopy| cluster.leaders.get(&it.source).copied();
+        let mut sharing = BTreeMap::<Option<NodeId>, f64>::new();
         for copy in self.running.values().filter(|it| it.fixed_time.is_zero()) {
-            *sharing.entry(limiter(copy)).or_default() += 1.0;
+            *sharing.entry(sender(copy)).or_default() += 1.0;
         }
         let limits = cluster.limits;
         for copy in self.running.values_mut() {
@@ -101,7 +105,7 @@ impl Copies {
                 copy.fixed_time = copy.fixed_time.saturating_sub(time);
                 continue;
             }
-            let share = |limit: u64| limit as f64 / sharing[&limiter(copy)];
+            let share = |limit: u64| limit as f64 / sharing[&sender(copy)];
             let rate = match copy.kind {
                 CopyKind::Move => share(limits.move_bytes_per_second).min(MOVE_BYTES_PER_S_MAX),
                 CopyKind::Replica => share(limits.snapshot_bytes_per_second),

@@ -15,6 +15,16 @@ use crate::planner::{self, PlannerLimits};
 const IS_FULL_SIZE: bool = cfg!(feature = "full-size-model");
 const RESTART_DOWN: Duration = Duration::from_secs(2);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// The model's results for 12 nodes at full size with the cluster-wide limits of release 0.5. No operation may take longer.
+const SECONDS_OF_0_5: [(Operation, f64); 7] = [
+    (Operation::Doubling, 2740.0),
+    (Operation::NodeRepair, 552.0),
+    (Operation::ZoneRepair, 1223.0),
+    (Operation::ZoneReturn, 2490.0),
+    (Operation::LeaderBalance, 810.0),
+    (Operation::Drain, 1722.0),
+    (Operation::GroupRemoval, 7669.0),
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Operation {
@@ -33,8 +43,8 @@ struct Lifecycle {
     scenario: Scenario,
     nodes: u32,
     seconds: BTreeMap<Operation, f64>,
-    /// The bytes that the nodes have received, relative to one copy of the data.
-    copied: BTreeMap<Operation, f64>,
+    /// The bytes that growth has copied, relative to those that the new nodes store in the end.
+    growth_overhead: f64,
 }
 
 impl Lifecycle {
@@ -45,7 +55,7 @@ impl Lifecycle {
             scenario,
             nodes,
             seconds: BTreeMap::new(),
-            copied: BTreeMap::new(),
+            growth_overhead: 0.0,
         };
         it.cluster.settle_leaders();
         it.cluster.join(nodes / 2 + 1..=nodes);
@@ -53,6 +63,16 @@ impl Lifecycle {
             let owners = BTreeSet::from_iter(catalog.owners());
             owners.len() == 2 * nodes as usize && catalog.pending().planned.is_empty()
         });
+        let (catalog, copies) = (&it.cluster.model.catalog, &it.cluster.copies);
+        let stored = catalog.groups().map(|group| {
+            let new = group.replicas.iter().filter(|it| it.node.0 > nodes / 2);
+            new.count() as u64 * copies.group_bytes(catalog, group.id)
+        });
+        it.growth_overhead = copies.received_bytes as f64 / stored.sum::<u64>() as f64;
+        println!(
+            "{nodes} nodes, growth: {:.2} × the minimum",
+            it.growth_overhead
+        );
         it
     }
 
@@ -72,7 +92,6 @@ impl Lifecycle {
         let seconds = self.cluster.changed_at.saturating_sub(start).as_secs_f64();
         let copied = self.cluster.copies.received_bytes as f64 / self.scenario.bytes as f64;
         self.seconds.insert(operation, seconds);
-        self.copied.insert(operation, copied);
         println!(
             "{} nodes, {operation:?}: {seconds:.0} s, {copied:.2} × the data",
             self.nodes
@@ -144,11 +163,6 @@ impl Lifecycle {
         it.shrink();
         it
     }
-
-    /// Returns the bytes that growth has copied, relative to the even share of the new nodes: half of three replicas.
-    fn growth_overhead(&self) -> f64 {
-        self.copied[&Operation::Doubling] / 1.5
-    }
 }
 
 fn is_spread_over_zones(catalog: &Catalog) -> bool {
@@ -176,33 +190,31 @@ fn fatal_pairs(catalog: &Catalog) -> usize {
 
 #[test]
 fn rebalancing_gets_faster_with_more_nodes() {
-    let (sizes, vnodes, speedup_min) = match IS_FULL_SIZE {
-        true => ([12, 100], 4096, 5.0),
-        false => ([6, 18], 144, 1.5),
+    let (sizes, vnodes, gigabytes, speedup_min) = match IS_FULL_SIZE {
+        true => ([12, 100], 4096, 300, 5.0),
+        false => ([6, 18], 144, 20, 1.5),
     };
     let scenario = Scenario {
         vnodes,
-        bytes: if IS_FULL_SIZE {
-            300_000_000_000
-        } else {
-            20_000_000_000
-        },
+        bytes: gigabytes * 1_000_000_000,
         is_skewed: true,
         liveness: liveness::Options::default(),
         limits: PlannerLimits::default(),
     };
-    let [small, large] = sizes.map(|nodes| Lifecycle::complete(scenario, nodes));
+    let [small, large] = std::thread::scope(|scope| {
+        let runs = sizes.map(|nodes| scope.spawn(move || Lifecycle::complete(scenario, nodes)));
+        runs.map(|run| run.join().unwrap())
+    });
     for operation in [Operation::Doubling, Operation::ZoneReturn] {
         let speedup = small.seconds[&operation] / large.seconds[&operation];
         assert!(speedup >= speedup_min, "{operation:?}: {speedup}");
     }
+    for (operation, limit) in SECONDS_OF_0_5.into_iter().filter(|_| IS_FULL_SIZE) {
+        assert!(small.seconds[&operation] <= limit, "{operation:?}");
+    }
     for it in [small, large] {
-        assert!(it.growth_overhead() <= 1.3, "{:?}", it.copied);
-        assert!(
-            it.seconds[&Operation::LeaderBalance] <= 120.0,
-            "{:?}",
-            it.seconds
-        );
+        assert!(it.growth_overhead <= 1.3);
+        assert!(it.seconds[&Operation::LeaderBalance] <= 120.0);
     }
 }
 
@@ -226,7 +238,7 @@ fn calibration_scenario_completes() {
     };
     let mut lifecycle = Lifecycle::grown(scenario, 12);
     lifecycle.lose_and_restore_zone();
-    assert!(lifecycle.growth_overhead() <= 1.3, "{:?}", lifecycle.copied);
+    assert!(lifecycle.growth_overhead <= 1.3);
 }
 
 #[test]
