@@ -26,7 +26,7 @@ use crate::parts::{Bootstrap, PlacementParts, Voter};
 use crate::planner::{self, PlannerLimits};
 use crate::propose::{ProposalError, propose};
 use crate::reports::Reports;
-use crate::scheduler::{self, Action, Decision, Health, Policy, Proposal};
+use crate::scheduler::{self, Action, Decision, Health, Hold, Policy, Proposal};
 use crate::view::CatalogView;
 
 /// The polling interval. Nodes can stop reporting without a catalog change, and failed steps need a retry.
@@ -234,7 +234,7 @@ pub(crate) fn decide(
 }
 
 /// Returns the first repair or admitted command that the catalog accepts. A rejected one stays out of the log until the
-/// catalog would accept it, and appears in the decisions.
+/// catalog would accept it, and appears in the decisions. So does the first repair that waits for each limit.
 pub(crate) fn next_change(
     catalog: &Catalog,
     health: &Health,
@@ -242,22 +242,37 @@ pub(crate) fn next_change(
 ) -> (Option<Command>, Vec<Decision>) {
     let adjusted = adjust(catalog, health);
     let mut decisions = scheduler::schedule(catalog, &adjusted, limits);
-    let repairs = takeover::next(catalog, health)
+    let unlimited = |command: Command| (command, None);
+    let urgent = takeover::next(catalog, health)
         .into_iter()
-        .chain(scheduler::abort_disputed_move(catalog, health))
-        .chain(scheduler::repairs(catalog, &adjusted, limits))
-        .chain(rebuild::next(catalog, health, limits))
+        .chain(scheduler::abort_disputed_move(catalog, health));
+    let others = rebuild::next(catalog, health, limits)
+        .into_iter()
         .chain(lost::next(catalog))
         .chain(catalog.due_removal())
         .chain(catalog.abandon_plan(&adjusted.dead))
         .chain(unstarted::removals(catalog, &adjusted));
+    let repairs = urgent
+        .map(unlimited)
+        .chain(scheduler::repairs(catalog, &adjusted, limits))
+        .chain(others.map(unlimited));
     let is_checked = !planted::is(planted::REPAIR_EXCEEDS_REPLICA_LIMIT);
-    for command in repairs {
-        let Some(refusal) = catalog.refusal(&command).filter(|_| is_checked) else {
+    let mut limits_reached = Vec::new();
+    for (command, hold) in repairs {
+        if hold.is_some() && limits_reached.contains(&hold) {
+            continue;
+        }
+        let refusal = hold.is_none().then(|| catalog.refusal(&command)).flatten();
+        let refusal = refusal.filter(|_| is_checked);
+        if hold.is_none() && refusal.is_none() {
             return (Some(command), decisions);
-        };
-        let proposal = Proposal::new(Policy::Repair, "a repair or drain".to_owned(), command);
-        decisions.push(Decision::rejected(proposal, refusal));
+        }
+        limits_reached.push(hold);
+        decisions.push(Decision {
+            proposal: Proposal::new(Policy::Repair, "a repair or drain".to_owned(), command),
+            hold: hold.or(Some(Hold::Rejected)),
+            refusal,
+        });
     }
     let command = decisions.iter().find_map(Decision::command).cloned();
     (command, decisions)

@@ -256,6 +256,9 @@ impl Reports {
             health.impaired.extend(found.map(|it| (id, it)));
             let headroom = latest.and_then(|about| work.reserves.headroom(id, about));
             health.headroom.extend(headroom.map(|it| (id, it)));
+            if about.is_some_and(|about| about.catching_up) {
+                health.catching_up.insert(id);
+            }
             if about.is_some_and(|about| !about.contradicted_groups.is_empty()) {
                 health.contradicted.insert(id);
             }

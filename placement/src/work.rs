@@ -12,7 +12,7 @@ use crate::catalog::Catalog;
 use crate::colocation::{ColocationInputs, ColocationTracker};
 use crate::planner::{CopyKind, GROUP_COST_MIN, PlannerLimits, VnodeLoad, Weights};
 use crate::progress::{CopyTracker, WorkTracker};
-use crate::scheduler::{Action, Decision, DiskReserves, Health, Policy, Timers};
+use crate::scheduler::{Action, Decision, DiskReserves, Health, Timers};
 use crate::split_tracker::{SplitConditions, SplitTracker};
 
 /// The time constant of the moving average of request rates.
@@ -37,7 +37,7 @@ pub(crate) struct LoadTracker {
     /// The request cost of each group at the start of the current period of steady load.
     steady: (Duration, BTreeMap<GroupId, u64>),
     /// The admitted leadership transfers, by the current leader.
-    transfers: BTreeMap<NodeId, (Policy, HandOver)>,
+    transfers: BTreeMap<NodeId, HandOver>,
 }
 
 /// A vnode's load, as last reported by the leader of its group.
@@ -215,16 +215,16 @@ impl LoadTracker {
                 && group != GroupId::PLACEMENT
             {
                 let (group, to) = (group.0, to.0);
-                self.transfers
-                    .insert(from, (proposal.policy, HandOver { group, to }));
+                self.transfers.insert(from, HandOver { group, to });
             }
         }
     }
 
     /// Returns the leadership transfer that a node should perform. Each transfer is returned once.
     pub(crate) fn advice(&mut self, node: NodeId) -> Option<HandOver> {
-        let (policy, transfer) = self.transfers.remove(&node)?;
-        self.timers.start_cooldown(policy);
+        let transfer = self.transfers.remove(&node)?;
+        let (group, to) = (GroupId(transfer.group), NodeId(transfer.to));
+        self.timers.record_transfer(group, node, to);
         Some(transfer)
     }
 }

@@ -19,7 +19,7 @@ const FINISHED_PLANS_MAX: usize = 100;
 pub struct PlanSteps {
     /// The groups to create, each with the nodes of its replicas.
     pub new_groups: Vec<(GroupId, Vec<NodeId>)>,
-    /// The membership changes, in execution order.
+    /// The membership changes. Those of one group run in this order.
     pub replicas: Vec<ChangeReplicas>,
     /// The vnode moves. They may run in smaller batches.
     pub moves: Vec<PlannedMove>,
@@ -128,6 +128,18 @@ impl Catalog {
     /// Returns the running plan, if an operator has applied it.
     pub(crate) fn applied_plan(&self) -> Option<&PlanRecord> {
         self.cluster.as_ref()?.plans.applied()
+    }
+
+    /// Returns the membership changes of the applied plan that are due, in their order. The record drops a completed step only
+    /// after all earlier ones, so a group's next step must wait until then: it could make the completed one look unfinished.
+    pub(crate) fn due_replica_steps(&self) -> impl Iterator<Item = ChangeReplicas> {
+        let mut groups = BTreeSet::new();
+        let steps = self.applied_plan().into_iter();
+        let steps = steps.flat_map(|it| it.remaining.replicas.iter().copied());
+        steps.filter(move |step| {
+            let is_done = |cluster: &CatalogCluster| is_in_effect(cluster, step);
+            groups.insert(step.group) && !self.cluster.as_ref().is_some_and(is_done)
+        })
     }
 
     /// Returns the command that ends the applied plan, if that plan still has to place a replica on a `dead` node.

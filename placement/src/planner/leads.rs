@@ -1,7 +1,9 @@
 //! Balances leaders across nodes. After a rolling restart, the last node leads no group and its peers carry its load.
 
 use std::cmp::Reverse;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::iter::successors;
 
 use caucus_ring::{GroupId, NodeId, ReplicaRole};
 
@@ -26,17 +28,20 @@ struct LeaderLoads {
     moves: BTreeMap<NodeId, Vec<LeaderMove>>,
 }
 
-/// Returns a group whose leadership should be transferred and the target node, if the gain is significant. `leaders`
-/// maps groups to their leaders' nodes, `usable` holds the live nodes, and `oracle` is the placement leader's node.
+/// Returns the leaderships that should be transferred, each with its target node, if the gain is significant. `leaders`
+/// maps groups to their leaders' nodes, `usable` holds the live nodes, and `oracle` is the placement leader's node. The
+/// `held` groups keep their leaders.
 ///
-/// The busiest node that can be relieved goes first. No transfer leaves another node as busy as that one.
+/// The busiest node that can be relieved goes first. No transfer leaves another node as busy as the one that it relieves. The
+/// transfers share no node, so they can run concurrently.
 pub fn lead(
     catalog: &Catalog,
     leaders: &BTreeMap<GroupId, NodeId>,
     usable: &BTreeSet<NodeId>,
     oracle: Option<NodeId>,
     weights: &Weights,
-) -> Option<(GroupId, NodeId)> {
+    held: &BTreeSet<GroupId>,
+) -> Vec<(GroupId, NodeId)> {
     let pending = catalog.pending();
     let groups = group_weights(catalog, weights);
     let total: u64 = groups.values().sum();
@@ -54,11 +59,11 @@ pub fn lead(
         let voters = voters.filter(|replica| replica.role == ReplicaRole::Voter);
         let others = voters.map(|replica| replica.node).filter(may_lead);
         let moves = others.map(|to| LeaderMove { group, to, weight });
-        nodes.add(*leader, weight, moves);
+        nodes.add(*leader, weight, moves.filter(|_| !held.contains(&group)));
     }
     let margin = total / (2 * groups.len().max(1) as u64);
-    let found = nodes.next(margin)?;
-    Some((found.group, found.to))
+    let found = nodes.next(margin).into_iter();
+    found.map(|it| (it.group, it.to)).collect()
 }
 
 impl LeaderLoads {
@@ -67,12 +72,20 @@ impl LeaderLoads {
         self.moves.entry(leader).or_default().extend(moves);
     }
 
-    fn next(&self, margin: u64) -> Option<LeaderMove> {
+    /// Returns the next transfer of each node's chain. A chain avoids the nodes that the chains of busier nodes have taken.
+    fn next(&self, margin: u64) -> Vec<LeaderMove> {
         let mut busiest = Vec::from_iter(self.moves.keys().copied());
         busiest.sort_by_key(|node| Reverse(self.load(*node)));
-        busiest
-            .into_iter()
-            .find_map(|node| self.relieve(node, margin))
+        let (mut taken, mut transfers) = (BTreeSet::new(), Vec::new());
+        for node in busiest {
+            if !taken.contains(&node)
+                && let Some((last, chain)) = self.relieve(node, margin, &taken)
+            {
+                taken.extend(chain);
+                transfers.push(last);
+            }
+        }
+        transfers
     }
 
     fn load(&self, node: NodeId) -> u64 {
@@ -81,27 +94,39 @@ impl LeaderLoads {
 
     /// Finds the shortest chain of transfers that takes a group from `start` and leaves all other nodes of the chain
     /// more than `margin` below its load. A chain is needed where the idle nodes have no replica of its groups. Returns
-    /// the last transfer, which makes room for the one before it.
-    fn relieve(&self, start: NodeId, margin: u64) -> Option<LeaderMove> {
+    /// the last transfer, which makes room for the one before it, and the nodes of the chain.
+    fn relieve(
+        &self,
+        start: NodeId,
+        margin: u64,
+        taken: &BTreeSet<NodeId>,
+    ) -> Option<(LeaderMove, Vec<NodeId>)> {
         let limit = self.load(start).checked_sub(margin)?;
-        let mut seen = BTreeSet::from([start]);
+        // Each node that the search has reached, with its predecessor.
+        let mut seen = BTreeMap::from([(start, None)]);
         // Each node with the weight that it would receive.
         let mut queue = VecDeque::from([(start, 0)]);
         while let Some((node, received)) = queue.pop_front() {
             let helps = |step: &&LeaderMove| {
                 let remaining = self.load(node) + received - step.weight;
-                step.weight > 0 && step.to != node && (node == start || remaining < limit)
+                let is_open = step.to != node && !taken.contains(&step.to);
+                step.weight > 0 && is_open && (node == start || remaining < limit)
             };
             let steps = self.moves.get(&node).into_iter().flatten().filter(helps);
             let after = |step: &LeaderMove| self.load(step.to) + step.weight;
             // A transfer to a node of the chain would break the chain, and be reversed by the next one.
-            let ends = steps.clone().filter(|step| !seen.contains(&step.to));
+            let ends = steps.clone().filter(|step| !seen.contains_key(&step.to));
             let best = ends.min_by_key(|step| after(step));
             if let Some(best) = best.filter(|best| after(best) < limit) {
-                return Some(*best);
+                let chain = successors(Some(node), |it| seen[it]).chain([best.to]);
+                return Some((*best, chain.collect()));
             }
-            let unseen = steps.filter(|step| seen.insert(step.to));
-            queue.extend(unseen.map(|step| (step.to, step.weight)));
+            for step in steps {
+                if let Entry::Vacant(entry) = seen.entry(step.to) {
+                    entry.insert(Some(node));
+                    queue.push_back((step.to, step.weight));
+                }
+            }
         }
         None
     }
@@ -131,9 +156,12 @@ mod tests {
                     voters.map(|to| LeaderMove { group, to, weight }),
                 );
             }
-            match nodes.next(total / 16) {
-                Some(step) => leaders[step.group.0 as usize] = step.to,
-                None => return,
+            let steps = nodes.next(total / 16);
+            if steps.is_empty() {
+                return;
+            }
+            for step in steps {
+                leaders[step.group.0 as usize] = step.to;
             }
         }
         panic!("the transfers repeat at {leaders:?}");

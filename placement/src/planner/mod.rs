@@ -27,7 +27,7 @@ mod weights;
 
 pub(crate) use estimate::{CopyCosts, CopyKind, estimate};
 pub use even::even;
-pub(crate) use even::members;
+pub(crate) use even::{first_startable, improves_spread, members, replica_counts};
 pub use explain::{Blocker, explain, group_name, heaviest};
 pub use initial::{GROUPS_PER_NODE_DEFAULT, PlanningError, initial, more_groups};
 pub use leader_zone::{preferred_nodes, zone_transfers};
@@ -48,13 +48,17 @@ pub struct PlannerLimits {
     pub auto_rebuild: bool,
     /// The mean number of transactions that must wait for locks before their vnodes are colocated, or 0 for never.
     pub colocate_waiters: u32,
-    /// The maximum number of concurrent vnode moves. Each move loads two groups.
+    /// The maximum number of concurrent vnode moves in the cluster. `usize::MAX` is no limit.
     pub moves: usize,
-    /// The maximum number of concurrent membership changes. Each copy loads two nodes.
+    /// The maximum number of concurrent membership changes in the cluster. `usize::MAX` is no limit.
     pub replica_changes: usize,
-    /// The copy rate of a vnode move, for estimates.
+    /// The maximum number of concurrent vnode moves that a node sends or stores.
+    pub moves_per_node: usize,
+    /// The maximum number of replicas that a node sends concurrently, and the maximum number that it receives.
+    pub replica_changes_per_node: usize,
+    /// The rate that a node's vnode moves share, for estimates.
     pub move_bytes_per_second: u64,
-    /// The copy rate of a new replica, for estimates. 0 means no limit.
+    /// The rate that a node's snapshots share, for estimates. 0 means no limit.
     pub snapshot_bytes_per_second: u64,
 }
 
@@ -64,8 +68,10 @@ impl Default for PlannerLimits {
             is_auto: true,
             auto_rebuild: true,
             colocate_waiters: 8,
-            moves: 2,
-            replica_changes: 2,
+            moves: usize::MAX,
+            replica_changes: usize::MAX,
+            moves_per_node: 2,
+            replica_changes_per_node: 1,
             move_bytes_per_second: estimate::BYTES_PER_SECOND_MAX,
             snapshot_bytes_per_second: estimate::BYTES_PER_SECOND_MAX,
         }

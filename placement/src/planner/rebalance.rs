@@ -221,12 +221,13 @@ pub fn is_uneven(catalog: &Catalog, weights: &Weights) -> bool {
     GroupShares::of(catalog, weights).is_some_and(|shares| shares.is_off(UNEVEN))
 }
 
-/// Returns the next move out of each group that is being emptied. It goes to the least loaded group, preferably one that has
-/// no other move and is not `unready`.
+/// Returns the next move out of each group that is being emptied. It goes to the least loaded group that is not `unready`, or
+/// to another one below the mean if only that move `can_start`.
 pub fn empty_groups(
     catalog: &Catalog,
     weights: &Weights,
     unready: &BTreeSet<GroupId>,
+    can_start: &dyn Fn(GroupId, GroupId) -> bool,
 ) -> Vec<PlannedMove> {
     let pending = catalog.pending();
     let shares = (!pending.emptying.is_empty()).then(|| GroupShares::of(catalog, weights));
@@ -236,16 +237,23 @@ pub fn empty_groups(
     else {
         return Vec::new();
     };
-    let is_busy = |group: &GroupId| pending.move_of(*group).is_some();
-    let least = stay
-        .iter()
-        .min_by_key(|(id, it)| (unready.contains(id), is_busy(id), it.sum));
+    let mut targets = Vec::from_iter(
+        stay.iter()
+            .map(|(id, it)| (unready.contains(id), it.sum, *id)),
+    );
+    targets.sort_unstable();
     let emptied = leave.iter().filter(|(_, share)| !share.vnodes.is_empty());
-    let moves = emptied.zip(least.into_iter().cycle());
-    let moves = moves.map(|((from, share), (to, least))| PlannedMove {
-        from: *from,
-        to: *to,
-        vnodes: some(&share.vnodes, mean.saturating_sub(least.sum), weights),
+    let moves = emptied.filter_map(|(from, share)| {
+        let mut with_room = targets
+            .iter()
+            .take_while(|(is_unready, sum, _)| !is_unready && *sum < mean);
+        let free = with_room.find(|(.., to)| can_start(*from, *to));
+        let &(_, sum, to) = free.or(targets.first())?;
+        Some(PlannedMove {
+            from: *from,
+            to,
+            vnodes: some(&share.vnodes, mean.saturating_sub(sum), weights),
+        })
     });
     moves.collect()
 }

@@ -33,7 +33,7 @@ fn converge(catalog: &mut Catalog, dead: &[u32]) {
     for _ in 0..100 {
         let next = repair(catalog, &health, limits).or_else(|| {
             shrink(catalog, &health)
-                .or_else(|| even(catalog, &live, &health.disputed))
+                .or_else(|| even(catalog, &live, &health.disputed, &|_| true))
                 .map(Command::ChangeReplicas)
         });
         let Some(command) = next else { return };
@@ -154,8 +154,11 @@ fn a_disputed_group_does_not_delay_the_replicas_of_other_groups() {
         ..Health::default()
     };
     converge(&mut catalog, &[3]);
-    let moved =
-        |disputed: &BTreeSet<GroupId>| even(&catalog, &health.usable, disputed).unwrap().group;
+    let moved = |disputed: &BTreeSet<GroupId>| {
+        even(&catalog, &health.usable, disputed, &|_| true)
+            .unwrap()
+            .group
+    };
     let first = moved(&BTreeSet::new());
     assert_ne!(moved(&BTreeSet::from([first])), first);
     apply(&mut catalog, Command::SetReplication(5));

@@ -42,7 +42,7 @@ pub fn group_target(catalog: &Catalog, live: &BTreeSet<NodeId>) -> Option<GroupT
     (groups < current).then_some(GroupTarget { nodes, groups })
 }
 
-/// Returns the next command toward a target. Groups are added at once, and removed one at a time, newest first.
+/// Returns the next command toward a target. One command adds all groups, or starts the removal of the newest one.
 pub fn scale_groups(
     catalog: &Catalog,
     live: &BTreeSet<NodeId>,

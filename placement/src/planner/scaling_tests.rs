@@ -117,7 +117,8 @@ fn groups_are_removed_down_to_the_operators_number() {
     let newest = ScaleGroups::Remove(GroupId(8));
     assert_eq!(remove, Command::ScaleGroups(newest));
     apply(&mut catalog, remove);
-    assert_eq!((wanted(&catalog), next(&catalog)), (Some(6), None));
+    let second = Command::ScaleGroups(ScaleGroups::Remove(GroupId(7)));
+    assert_eq!((wanted(&catalog), next(&catalog)), (Some(6), Some(second)));
     apply(&mut catalog, Command::EmptyGroup(GroupId(8), false));
     assert_eq!(wanted(&catalog), None, "the operator keeps eight groups");
 }
@@ -151,9 +152,20 @@ fn settle(catalog: &Catalog, mut leaders: BTreeMap<GroupId, NodeId>) -> BTreeMap
     let groups = leaders.len();
     let weights = Weights::new(&Ring::new(1024).unwrap(), &BTreeMap::new(), &[], groups);
     let (nodes, mut transfers) = (all(catalog), 0);
-    while let Some((group, to)) = lead(catalog, &leaders, &nodes, Some(NodeId(1)), &weights) {
-        leaders.insert(group, to);
-        transfers += 1;
+    loop {
+        let wanted = lead(
+            catalog,
+            &leaders,
+            &nodes,
+            Some(NodeId(1)),
+            &weights,
+            &BTreeSet::new(),
+        );
+        if wanted.is_empty() {
+            break;
+        }
+        transfers += wanted.len();
+        leaders.extend(wanted);
         assert!(transfers <= 3 * groups, "the transfers must converge");
     }
     let count = |node: NodeId| leaders.values().filter(|it| **it == node).count();

@@ -398,14 +398,31 @@ fn restarted_node_regains_leadership() {
     let catalog = even_groups();
     let weights = arcs_alone();
     let leads = |nodes: [u32; 3]| (1..).map(GroupId).zip(nodes.map(NodeId)).collect();
-    let next = |leaders| lead(&catalog, &leaders, &all(&catalog), None, &weights);
+    let next = |leaders| {
+        lead(
+            &catalog,
+            &leaders,
+            &all(&catalog),
+            None,
+            &weights,
+            &BTreeSet::new(),
+        )
+        .pop()
+    };
     assert_eq!(next(leads([2, 3, 1])), None);
     let (group, to) = next(leads([1, 1, 2])).unwrap();
     assert!(group <= GroupId(2) && to == NodeId(3));
     let without = BTreeSet::from([1, 2].map(NodeId));
     assert_eq!(
-        lead(&catalog, &leads([1, 1, 2]), &without, None, &weights),
-        None
+        lead(
+            &catalog,
+            &leads([1, 1, 2]),
+            &without,
+            None,
+            &weights,
+            &BTreeSet::new()
+        ),
+        []
     );
 }
 
@@ -438,7 +455,9 @@ fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
         let Ok(CommandOutput::Changing(number)) = answer else {
             panic!("{answer:?}");
         };
-        assert_eq!(move_replica(&catalog), None, "one at a time");
+        if let Some(Command::ChangeReplicas(next)) = move_replica(&catalog) {
+            assert!(next.group != change.group && next.to != change.to);
+        }
         let end = Command::EndReplicas(ChangeId {
             group: change.group,
             number,

@@ -7,9 +7,9 @@ use caucus_ring::{
 };
 
 use super::policy::{Condition, StoppedBy};
-use super::{Action, Health, Hold, Policy, Proposal};
+use super::{Action, CopySlots, Health, Hold, Policy, Proposal, proposals};
 use crate::catalog::{Catalog, ChangeReplicas, Command, PlanSteps, Refusal};
-use crate::planner::PlannerLimits;
+use crate::planner::{self, PlannerLimits};
 
 /// A proposal, and the reason why it is not admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,8 @@ impl Decision {
 }
 
 /// Decides on proposals in the order of their priority. A round admits one command, because that command changes the
-/// catalog on which the other proposals are based, and one leadership transfer per node.
+/// catalog on which the other proposals are based, and one leadership transfer per node. The next round follows at once, so
+/// the changes themselves run concurrently.
 pub(crate) fn admit(proposals: Vec<Proposal>, constraints: &Constraints<'_>) -> Vec<Decision> {
     admit_unless(proposals, constraints, |_| None)
 }
@@ -81,13 +82,19 @@ pub(crate) struct Constraints<'a> {
     health: &'a Health,
     live: BTreeSet<NodeId>,
     limits: PlannerLimits,
+    pub(super) slots: CopySlots<'a>,
+    /// Whether the cluster adds the groups that its nodes call for. Some forecasts leave those groups out.
+    pub(super) adds_groups: bool,
 }
 
 impl<'a> Constraints<'a> {
     pub(crate) fn new(catalog: &'a Catalog, health: &'a Health, limits: PlannerLimits) -> Self {
+        let pending = catalog.pending();
         Constraints {
             catalog,
-            pending: catalog.pending(),
+            slots: CopySlots::new(catalog, &pending, health, limits),
+            adds_groups: true,
+            pending,
             health,
             live: health.live(),
             limits,
@@ -101,7 +108,10 @@ impl<'a> Constraints<'a> {
             // The catalog itself rejects a command that the format level or a running move forbids.
             return self.pin(proposal).or_else(|| self.fitness(action));
         }
-        let mut conditions = rules.waits_for.iter().copied();
+        let waits = |conditions: &[Condition]| {
+            let found = conditions.iter().find(|it| self.is_in(**it, action));
+            found.copied().map(Hold::Waits)
+        };
         self.safety(action)
             .or_else(|| self.dispute(action))
             .or_else(|| self.pin(proposal))
@@ -109,11 +119,12 @@ impl<'a> Constraints<'a> {
             .or_else(|| self.fitness(action))
             .or_else(|| self.health.copy_hold(self.catalog, &self.pending, action))
             .or_else(|| self.planned_change(proposal))
-            .or_else(|| conditions.find(|it| self.is_in(*it)).map(Hold::Waits))
+            .or_else(|| waits(rules.waits_for))
             .or_else(|| self.lost_quorum(action))
             .or_else(|| self.concurrency(action))
             .or_else(|| self.operator_priority(proposal))
             .or_else(|| self.health.zone_hold(self.catalog, proposal))
+            .or_else(|| waits(&[Condition::Resharding]))
             .or_else(|| self.health.timers.hold(proposal))
             .or_else(|| self.unknown_dispute(action))
     }
@@ -144,11 +155,8 @@ impl<'a> Constraints<'a> {
 
     /// Leaves the replicas, the keys and the leader of a disputed group where they are.
     fn dispute(&self, action: &Action) -> Option<Hold> {
-        let (from, to) = match action {
-            Action::Transfer { group, .. } => (*group, *group),
-            Action::Command(Command::ChangeReplicas(change)) => (change.group, change.group),
-            Action::Command(_) => action.moved_between()?,
-        };
+        let changed = action.changed_group().map(|group| (group, group));
+        let (from, to) = changed.or(action.moved_between())?;
         let mut groups = [from, to].into_iter();
         let disputed = groups.find(|it| self.health.disputed.contains(it));
         disputed.map(Hold::Disputed)
@@ -318,11 +326,19 @@ impl<'a> Constraints<'a> {
         silent.map(Hold::UnfitNode)
     }
 
-    fn is_in(&self, condition: Condition) -> bool {
+    fn is_in(&self, condition: Condition, action: &Action) -> bool {
         let (pending, mut groups) = (&self.pending, self.catalog.groups());
         match condition {
-            Condition::ReplicaChange => self.health.running_changes(pending) > 0,
-            Condition::Move => self.health.running_moves(pending) > 0,
+            Condition::ReplicaChange => match (action.moved_between(), action.changed_group()) {
+                (Some((from, to)), _) => self.slots.meets_change(from, to),
+                (None, Some(group)) => self.slots.is_changing(group),
+                (None, None) => self.health.running_changes(pending) > 0,
+            },
+            Condition::Move => match action.changed_group() {
+                Some(group) => self.slots.is_moving(group),
+                None => self.health.running_moves(pending) > 0,
+            },
+            Condition::Resharding => self.only_evens_counts(action) && self.is_resharding(),
             Condition::Plan => self.health.has_startable_plan(pending),
             Condition::RuleChange => pending.rules.change.is_some(),
             Condition::GroupStart => groups.any(|group| group.state != GroupState::Active),
@@ -336,23 +352,45 @@ impl<'a> Constraints<'a> {
         }
     }
 
-    fn concurrency(&self, action: &Action) -> Option<Hold> {
-        let (pending, limits) = (&self.pending, self.limits);
-        if let Some((from, to)) = action.moved_between() {
-            let target = self.catalog.group(to);
-            if target.is_some_and(|it| it.state != GroupState::Active) {
-                return Some(Hold::Waits(Condition::GroupStart));
+    /// Whether an action moves a data replica without improving the spread over zones, which is too urgent to wait.
+    fn only_evens_counts(&self, action: &Action) -> bool {
+        let Action::Command(Command::ChangeReplicas(change)) = action else {
+            return false;
+        };
+        let (group, nodes) = (self.catalog.group(change.group), change.from.zip(change.to));
+        group.zip(nodes).is_some_and(|(group, (from, to))| {
+            !planner::improves_spread(self.catalog, group, from, to)
+        })
+    }
+
+    /// Whether groups are about to be added, filled or emptied. Blocked work does not count, because a replica move may be its
+    /// remedy.
+    fn is_resharding(&self) -> bool {
+        let blocked = self.health.blocked_groups(&self.pending);
+        let mut all = proposals::of_resharding(self.catalog, self.health, &self.slots);
+        all.retain(|it| self.adds_groups || it.policy != Policy::AddGroups);
+        all.iter().any(|proposal| {
+            let groups = proposal.action.moved_between();
+            if groups.is_some_and(|(from, to)| blocked.contains(&from) || blocked.contains(&to)) {
+                return false;
             }
-            let busy = [from, to]
-                .into_iter()
-                .find(|it| pending.move_of(*it).is_some());
-            let is_full = self.health.running_moves(pending) >= limits.moves;
-            return busy
-                .map(Hold::BusyGroup)
-                .or(is_full.then_some(Hold::Limit("balance.moves")));
+            match (self.hold(proposal), &proposal.action) {
+                (None, Action::Command(command)) => self.catalog.refusal(command).is_none(),
+                (Some(Hold::Delay(_) | Hold::Waits(Condition::ReplicaChange)), _) => true,
+                (hold, _) => hold.is_some_and(|it| it.is_queued() || it == Hold::AwaitsReports),
+            }
+        })
+    }
+
+    fn concurrency(&self, action: &Action) -> Option<Hold> {
+        if let Action::Command(Command::ChangeReplicas(change)) = action {
+            return self.slots.change_hold(change, 0);
         }
-        let is_change = matches!(action, Action::Command(Command::ChangeReplicas(_)));
-        (is_change && self.health.running_changes(pending) >= limits.replica_changes)
-            .then_some(Hold::Limit("balance.replica_changes"))
+        let (from, to) = action.moved_between()?;
+        let target = self.catalog.group(to);
+        if target.is_some_and(|it| it.state != GroupState::Active) {
+            return Some(Hold::Waits(Condition::GroupStart));
+        }
+        self.slots.move_hold(from, to)
     }
 }

@@ -64,6 +64,7 @@ pub(crate) fn forecast_until(
         overflowed: health.overflowed.clone(),
         reporting: health.reporting.clone(),
         oracle: health.oracle,
+        leaders: health.leaders.clone(),
         weights: health.weights.clone(),
         steady_since: health.steady_since,
         timers: health.timers.clone(),
@@ -110,7 +111,8 @@ pub(crate) fn forecast_until(
 /// Runs the controller until it is idle, and records its new groups and membership changes.
 ///
 /// `health` has no lost quorum, dispute or disk limit, so admission treats all vnode moves of a policy alike. Once it admits one
-/// of them, the others complete without further rounds.
+/// of them, the others complete without further rounds. Replica moves complete one by one. The controller runs them concurrently,
+/// and may then choose another of several equally good moves.
 fn simulate(
     future: &mut Catalog,
     health: &Health,
@@ -118,12 +120,12 @@ fn simulate(
     steps: &mut PlanSteps,
     is_cancelled: &dyn Fn() -> bool,
 ) {
-    let mut scales_groups = limits.is_auto && future.pending().supports(FormatLevel::Release0_5);
+    let scales_groups = limits.is_auto && future.pending().supports(FormatLevel::Release0_5);
     let repair = |it: &Catalog| super::repair(it, health, limits);
     for _ in (0..PLAN_STEPS_MAX / 2).take_while(|_| !is_cancelled()) {
         let next = match repair(future) {
             Some(command) => Some((Policy::Repair, command)),
-            None => first_admitted(future, health, &mut scales_groups),
+            None => first_admitted(future, health, scales_groups),
         };
         match next {
             None => return,
@@ -148,28 +150,19 @@ fn simulate(
     }
 }
 
-/// Returns the scheduler's next command. Clears `scales_groups` if a change of the number of groups waits for its delay,
-/// because no time passes in a simulation.
+/// Returns the scheduler's next command.
 fn first_admitted(
     future: &Catalog,
     health: &Health,
-    scales_groups: &mut bool,
+    scales_groups: bool,
 ) -> Option<(Policy, Command)> {
-    let constraints = Constraints::new(future, health, PlannerLimits::default());
-    for (first, stage) in proposals::STAGES {
-        if !is_forecast(first, *scales_groups) {
-            continue;
-        }
-        for decision in admit(stage(future, health), &constraints) {
-            if let Some(command) = decision.command() {
-                return Some((decision.proposal.policy, command.clone()));
-            }
-            if first == Policy::AddGroups && matches!(decision.hold, Some(Hold::Delay(_))) {
-                *scales_groups = false;
-            }
-        }
-    }
-    None
+    let mut constraints = Constraints::new(future, health, PlannerLimits::default());
+    constraints.adds_groups = scales_groups;
+    let stages = proposals::STAGES.into_iter();
+    let stages = stages.filter(|(first, _)| is_forecast(*first, scales_groups));
+    let mut decisions = stages
+        .flat_map(|(_, stage)| admit(stage(future, health, &constraints.slots), &constraints));
+    decisions.find_map(|it| Some((it.proposal.policy, it.command()?.clone())))
 }
 
 /// Moves all vnodes out of a group that is being removed.
@@ -180,7 +173,8 @@ fn empty_group(
     is_cancelled: &dyn Fn() -> bool,
 ) {
     for _ in (0..future.owners().len()).take_while(|_| !is_cancelled()) {
-        let mut moves = planner::empty_groups(future, &health.weights, &health.unready);
+        let mut moves =
+            planner::empty_groups(future, &health.weights, &health.unready, &|_, _| true);
         moves.retain(|it| it.from == group);
         if moves.is_empty() {
             return;
@@ -219,7 +213,7 @@ fn decisions(
     constraints: &Constraints<'_>,
     scales_groups: bool,
 ) -> Vec<Decision> {
-    let mut proposals = proposals::propose(future, health);
+    let mut proposals = proposals::propose(future, health, &constraints.slots);
     proposals.retain(|proposal| is_forecast(proposal.policy, scales_groups));
     admit(proposals, constraints)
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use caucus_ring::{FormatLevel, GroupId, Ring};
 
 use super::tests::healthy;
-use super::{Health, Timers, forecast_until, proposals};
+use super::{CopySlots, Health, Timers, forecast_until, proposals};
 use crate::catalog::{Catalog, Command, PlanSteps};
 use crate::planner::scaling_tests::{cluster_of, join};
 use crate::planner::{PlannerLimits, Weights};
@@ -31,7 +31,7 @@ fn counted(catalog: &Catalog, health: &Health, limit: usize) -> (PlanSteps, usiz
 #[test]
 fn the_rounds_of_a_forecast_do_not_grow_with_its_vnode_moves() {
     let (catalog, mut health) = doubled(4096, 50);
-    // With the default timers, replicas move first, because the new groups wait for their delay.
+    // With the default timers, the new groups wait for their delay.
     for timers in [Timers::ignored(), Timers::default()] {
         health.timers = timers;
         let (steps, rounds) = counted(&catalog, &health, usize::MAX);
@@ -61,8 +61,15 @@ fn the_stages_follow_the_priorities_of_their_policies() {
     join(&mut catalog, 8, 8);
     let health = healthy(&catalog, &health.weights);
     let mut policies = Vec::new();
+    let slots = CopySlots::new(
+        &catalog,
+        &catalog.pending(),
+        &health,
+        PlannerLimits::default(),
+    );
     for (first, stage) in proposals::STAGES {
-        let proposed = BTreeSet::from_iter(stage(&catalog, &health).iter().map(|it| it.policy));
+        let proposed =
+            BTreeSet::from_iter(stage(&catalog, &health, &slots).iter().map(|it| it.policy));
         policies.push(first);
         policies.extend(proposed);
     }

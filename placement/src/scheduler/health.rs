@@ -62,6 +62,8 @@ pub(crate) struct Health {
     pub(crate) preferred_leaders: BTreeSet<NodeId>,
     /// The nodes that can take more leaderships.
     pub(crate) can_lead: BTreeSet<NodeId>,
+    /// The nodes whose replicas are still catching up after a start.
+    pub(crate) catching_up: BTreeSet<NodeId>,
     /// The data groups whose leader has a lasting read error, each with that leader's node and the node of a healthy voter.
     pub(crate) unreadable_leaders: Vec<(GroupId, NodeId, NodeId)>,
     /// The node that leads each data group.

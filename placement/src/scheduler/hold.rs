@@ -50,8 +50,12 @@ pub(crate) enum Hold {
     },
     Waits(Condition),
     BusyGroup(GroupId),
-    /// The setting that limits the concurrency.
+    /// The setting that limits the concurrency in the cluster.
     Limit(&'static str),
+    /// The setting that limits the concurrency on this node.
+    NodeLimit(NodeId, &'static str),
+    /// The reports may not show the node's last leadership transfer yet.
+    RecentTransfer(NodeId),
     Delay(Duration),
     Cooldown(Duration),
     Priority,
@@ -62,7 +66,12 @@ impl Hold {
     pub(crate) fn is_queued(self) -> bool {
         matches!(
             self,
-            Hold::BusyGroup(_) | Hold::Limit(_) | Hold::Priority | Hold::Waits(Condition::Move)
+            Hold::BusyGroup(_)
+                | Hold::Limit(_)
+                | Hold::NodeLimit(..)
+                | Hold::RecentTransfer(_)
+                | Hold::Priority
+                | Hold::Waits(Condition::Move)
         )
     }
 
@@ -118,16 +127,15 @@ impl Hold {
                 let mib = bytes.div_ceil(1 << 20);
                 return format!("node {node} lacks the disk space for a copy of {mib} MiB");
             }
-            Hold::Waits(Condition::ReplicaChange) => "replicas are moving to other nodes",
-            Hold::Waits(Condition::Move) => "vnodes or key ranges are moving",
-            Hold::Waits(Condition::Plan) => "a plan is in progress",
-            Hold::Waits(Condition::RuleChange) => "a routing rule is changing",
-            Hold::Waits(Condition::GroupStart) => "new groups are starting",
-            Hold::Waits(Condition::GroupRemoval) => "a group is being removed",
-            Hold::Waits(Condition::NodeDown) => "a node with replicas is down",
-            Hold::Waits(Condition::GroupUnready) => "a group lacks a quorum or disk space",
+            Hold::Waits(condition) => condition.description(),
             Hold::BusyGroup(group) => return format!("group {group} has another move"),
             Hold::Limit(setting) => return format!("the limit {setting} is reached"),
+            Hold::NodeLimit(node, setting) => {
+                return format!("node {node} has reached the limit {setting}");
+            }
+            Hold::RecentTransfer(node) => {
+                return format!("node {node} has another leadership transfer");
+            }
             Hold::Delay(time) => return format!("the need must last for {} s", time.as_secs()),
             Hold::Cooldown(time) => {
                 return format!(
@@ -138,6 +146,22 @@ impl Hold {
             Hold::Priority => "another change goes first",
         };
         text.to_owned()
+    }
+}
+
+impl Condition {
+    fn description(self) -> &'static str {
+        match self {
+            Condition::ReplicaChange => "replicas are moving to other nodes",
+            Condition::Move => "vnodes or key ranges are moving",
+            Condition::Plan => "a plan is in progress",
+            Condition::RuleChange => "a routing rule is changing",
+            Condition::GroupStart => "new groups are starting",
+            Condition::GroupRemoval => "a group is being removed",
+            Condition::NodeDown => "a node with replicas is down",
+            Condition::GroupUnready => "a group lacks a quorum or disk space",
+            Condition::Resharding => "new groups and vnode moves go first, so that data moves once",
+        }
     }
 }
 
@@ -212,6 +236,9 @@ impl Decision {
             (Hold::AutoDisabled | Hold::ManualPlacement, Policy::Replicas) => {
                 "caucus rebalance apply"
             }
+            (Hold::Limit(setting), _) => {
+                return format!("set {setting} to 0 for limits per node only");
+            }
             (Hold::AppliedPlan(_), _) => "caucus rebalance history",
             (Hold::AutoDisabled, Policy::Splits) => "caucus split PREFIX",
             (Hold::AutoDisabled, _) => match &self.proposal.action {
@@ -230,7 +257,8 @@ impl Decision {
                 | Hold::ManualPlacement
                 | Hold::Waits(_)
                 | Hold::BusyGroup(_)
-                | Hold::Limit(_)
+                | Hold::NodeLimit(..)
+                | Hold::RecentTransfer(_)
                 | Hold::Delay(_)
                 | Hold::Cooldown(_)
                 | Hold::Priority,

@@ -16,6 +16,7 @@ mod policy;
 mod proposals;
 mod repair;
 mod shrink;
+mod slots;
 mod space;
 mod timers;
 mod zones;
@@ -30,6 +31,7 @@ pub(crate) use hold::Hold;
 pub(crate) use policy::{Action, Policy, Proposal};
 pub(crate) use repair::{abort_disputed_move, repair, repairs};
 pub(crate) use shrink::shrink;
+pub(crate) use slots::{CopySlots, REPAIR_SLOTS};
 pub(crate) use space::DiskReserves;
 pub(crate) use timers::Timers;
 
@@ -39,10 +41,12 @@ use crate::planner::PlannerLimits;
 /// Returns the decisions on the proposals of all policies, highest priority first.
 pub(crate) fn schedule(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Vec<Decision> {
     let constraints = Constraints::new(catalog, health, limits);
-    let proposals = proposals::propose(catalog, health);
+    let proposals = proposals::propose(catalog, health, &constraints.slots);
     admission::admit_unless(proposals, &constraints, |command| catalog.refusal(command))
 }
 
+#[cfg(test)]
+mod concurrency_tests;
 #[cfg(test)]
 mod convergence_tests;
 #[cfg(test)]

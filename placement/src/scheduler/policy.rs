@@ -11,7 +11,7 @@ use crate::catalog::{Command, SplitCommand, SplitTarget};
 pub(crate) enum Policy {
     /// A single command of an operator.
     Operator,
-    /// A repair. Repairs bypass admission, so only those that the catalog would reject have a decision.
+    /// A repair. Repairs bypass admission, so only those that cannot start have a decision.
     Repair,
     /// Removes replicas after the replication factor was lowered.
     Shrink,
@@ -79,6 +79,15 @@ impl Action {
         }
     }
 
+    /// Returns the group whose leader or replicas an action changes.
+    pub(super) fn changed_group(&self) -> Option<GroupId> {
+        match self {
+            Action::Transfer { group, .. } => Some(*group),
+            Action::Command(Command::ChangeReplicas(change)) => Some(change.group),
+            Action::Command(_) => None,
+        }
+    }
+
     /// Returns the target of an action that splits, merges or pins a directory.
     pub(super) fn split_target(&self) -> Option<&SplitTarget> {
         match self {
@@ -99,7 +108,8 @@ impl Proposal {
     }
 }
 
-/// A condition of the cluster that a policy waits out.
+/// A condition of the cluster that a policy waits out. A change of specific groups waits only for the membership changes and
+/// moves that it would meet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
     ReplicaChange,
@@ -112,6 +122,8 @@ pub(crate) enum Condition {
     NodeDown,
     /// A group lacks a quorum or disk space, so the moves to it or from it could not finish.
     GroupUnready,
+    /// Groups are being added, filled or emptied. A replica that moved before that would carry keys that move again.
+    Resharding,
 }
 
 /// The switches that stop a policy.
@@ -129,7 +141,7 @@ pub(super) struct PolicyRules {
     pub(super) waits_for: &'static [Condition],
     /// The time for which a change must have been wanted.
     pub(super) delay: Duration,
-    /// The minimum time since the last change of this kind.
+    /// The minimum time since the last change of this kind. A leadership transfer waits only for the same transfer.
     pub(super) cooldown: Duration,
 }
 
@@ -140,28 +152,25 @@ impl Policy {
         };
         use StoppedBy::{Nothing, Pause, PauseOrSetting};
         const MOVING: &[Condition] = &[ReplicaChange, RuleChange];
-        const SCALING: &[Condition] = &[
+        const ADDING: &[Condition] = &[
             ReplicaChange,
             RuleChange,
             GroupStart,
             GroupRemoval,
             GroupUnready,
         ];
+        const REMOVING: &[Condition] = &[ReplicaChange, RuleChange, GroupStart, GroupUnready];
+        const PLACING: &[Condition] = &[Move, GroupStart, NodeDown];
         let (stopped_by, waits_for, delay_s, cooldown_s): (_, &[Condition], _, _) = match self {
             Policy::Operator | Policy::Repair | Policy::Shrink | Policy::UnreadableLeader => {
                 (Nothing, &[], 0, 0)
             }
             // Nodes that join together get their groups together.
-            Policy::AddGroups => (PauseOrSetting, SCALING, 60, 0),
-            // A removed node is often replaced.
-            Policy::RemoveGroup => (PauseOrSetting, SCALING, 600, 0),
-            Policy::Replicas => (
-                PauseOrSetting,
-                &[ReplicaChange, Move, GroupStart, NodeDown],
-                0,
-                0,
-            ),
-            Policy::PlannedReplicas => (Pause, &[ReplicaChange, Move, GroupStart, NodeDown], 0, 0),
+            Policy::AddGroups => (PauseOrSetting, ADDING, 60, 0),
+            // A removed node is often replaced. The removals then start together, so that no key moves to a group that follows.
+            Policy::RemoveGroup => (PauseOrSetting, REMOVING, 600, 0),
+            Policy::Replicas => (PauseOrSetting, PLACING, 0, 0),
+            Policy::PlannedReplicas => (Pause, PLACING, 0, 0),
             Policy::Ranges | Policy::PlannedMoves => (Pause, MOVING, 0, 0),
             Policy::FillGroups => (PauseOrSetting, MOVING, 0, 0),
             Policy::EmptyGroup => (Nothing, MOVING, 0, 0),
@@ -176,7 +185,7 @@ impl Policy {
             // A new leader first needs every node's report. The delay also limits the disruption if nodes disagree on the zone.
             Policy::OracleZone => (PauseOrSetting, &[], 5, 0),
             // Leaders settle by themselves after a restart, and an operator may want a temporary imbalance.
-            Policy::Leaders => (PauseOrSetting, &[ReplicaChange, Move], 300, 60),
+            Policy::Leaders => (PauseOrSetting, &[ReplicaChange, Move], 60, 60),
         };
         PolicyRules {
             stopped_by,

@@ -1,54 +1,85 @@
 //! The proposals of the policies. The planner computes them, and the trackers supply those that depend on samples.
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
 use caucus_ring::{GroupId, NodeId, PlannedMove, ReplicaRole};
 
-use super::{Action, Health, Policy, Proposal};
+use super::{Action, CopySlots, Health, Policy, Proposal};
 use crate::catalog::{Catalog, ChangeReplicas, Command, Plan, SplitCommand};
 use crate::planner::{self, group_name};
 
-/// A function that computes the proposals of adjacent policies, with the first of those policies.
-type PolicyStage = (Policy, fn(&Catalog, &Health) -> Vec<Proposal>);
+/// A function that computes the proposals of adjacent policies, with the first of those policies. The slots only decide
+/// between equally good changes.
+type PolicyStage = (
+    Policy,
+    fn(&Catalog, &Health, &CopySlots<'_>) -> Vec<Proposal>,
+);
 
 /// The policies that move data, highest priority first. A forecast stops at the first stage with an admitted command.
 pub(super) const STAGES: [PolicyStage; 5] = [
     (Policy::Shrink, of_surplus_replicas),
     (Policy::PlannedReplicas, of_planned_replicas),
-    (Policy::AddGroups, |catalog, health| {
+    (Policy::AddGroups, |catalog, health, _| {
         Vec::from_iter(of_groups(catalog, health))
     }),
     (Policy::Replicas, of_uneven_replicas),
     (Policy::Ranges, of_keys),
 ];
 
-pub(super) fn propose(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
+pub(super) fn propose(catalog: &Catalog, health: &Health, slots: &CopySlots<'_>) -> Vec<Proposal> {
     let mut all = Vec::new();
     for (_, stage) in STAGES {
-        all.extend(stage(catalog, health));
+        all.extend(stage(catalog, health, slots));
     }
     all.extend(health.from_samples.iter().cloned());
-    all.extend(of_leaders(catalog, health));
+    all.extend(of_leaders(catalog, health, slots));
     all
 }
 
-fn of_surplus_replicas(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
+/// Returns the proposals that add, fill or empty groups, or continue a plan of vnode moves.
+pub(super) fn of_resharding(
+    catalog: &Catalog,
+    health: &Health,
+    slots: &CopySlots<'_>,
+) -> Vec<Proposal> {
+    let mut all = Vec::from_iter(of_groups(catalog, health));
+    let pending = catalog.pending();
+    let is_empty = |group: GroupId| !catalog.owners().contains(&group);
+    // A forecast calls this function for each replica move, and cannot afford a plan each time.
+    if !pending.planned.is_empty()
+        || !pending.emptying.is_empty()
+        || planner::receiving_groups(catalog).any(is_empty)
+    {
+        all.extend(of_vnodes(catalog, health, slots));
+    }
+    all.retain(|it| !matches!(it.policy, Policy::RemoveGroup | Policy::Balance));
+    all
+}
+
+fn of_surplus_replicas(catalog: &Catalog, health: &Health, _: &CopySlots<'_>) -> Vec<Proposal> {
     let change = super::shrink(catalog, health);
     Vec::from_iter(change.map(|it| of_replicas(Policy::Shrink, it)))
 }
 
-fn of_planned_replicas(catalog: &Catalog, _: &Health) -> Vec<Proposal> {
-    let applied = catalog.applied_plan();
-    let change = applied.and_then(|it| it.remaining.replicas.first().copied());
+fn of_planned_replicas(catalog: &Catalog, _: &Health, slots: &CopySlots<'_>) -> Vec<Proposal> {
+    let can_start = |it: &ChangeReplicas| {
+        slots.can_change(it) && catalog.refusal(&Command::ChangeReplicas(*it)).is_none()
+    };
+    let change = planner::first_startable(catalog.due_replica_steps(), &can_start);
     Vec::from_iter(change.map(|it| of_replicas(Policy::PlannedReplicas, it)))
 }
 
-fn of_uneven_replicas(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
+fn of_uneven_replicas(catalog: &Catalog, health: &Health, slots: &CopySlots<'_>) -> Vec<Proposal> {
     let held = &health.disputed | &health.without_quorum;
-    let change = planner::even(catalog, &health.targets(catalog), &held);
+    let change = planner::even(catalog, &health.targets(catalog), &held, &|it| {
+        slots.can_change(it)
+    });
     Vec::from_iter(change.map(|it| of_replicas(Policy::Replicas, it)))
 }
 
-fn of_keys(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
-    Vec::from_iter(of_ranges(catalog, health).chain(of_vnodes(catalog, health)))
+fn of_keys(catalog: &Catalog, health: &Health, slots: &CopySlots<'_>) -> Vec<Proposal> {
+    Vec::from_iter(of_ranges(catalog, health).chain(of_vnodes(catalog, health, slots)))
 }
 
 fn of_replicas(policy: Policy, change: ChangeReplicas) -> Proposal {
@@ -102,16 +133,26 @@ fn of_ranges(catalog: &Catalog, health: &Health) -> impl Iterator<Item = Proposa
     })
 }
 
-fn of_vnodes(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
-    let (pending, weights) = (catalog.pending(), &health.weights);
+/// Returns the next moves of the groups that are being emptied, and of the queue. A group has one move at a time, so the
+/// groups with the most queued vnodes go first. They would otherwise finish alone.
+fn of_queued_vnodes(catalog: &Catalog, health: &Health, slots: &CopySlots<'_>) -> Vec<Proposal> {
+    let (mut queue, weights) = (catalog.pending().planned, &health.weights);
     let begin = |policy, count: usize, begun: PlannedMove| {
         let (from, to) = (begun.from, begun.to);
         let what = format!("the move of {count} vnodes from group {from} to group {to}");
         Proposal::new(policy, what, Command::BeginMove(begun))
     };
-    let emptied = planner::empty_groups(catalog, weights, &health.unready).into_iter();
+    let can_start = |from, to| slots.can_move(from, to);
+    let emptied = planner::empty_groups(catalog, weights, &health.unready, &can_start).into_iter();
     let mut all = Vec::from_iter(emptied.map(|it| begin(Policy::EmptyGroup, it.vnodes.len(), it)));
-    all.extend(pending.planned.iter().map(|planned| {
+    let mut queued = BTreeMap::<GroupId, usize>::new();
+    for planned in &queue {
+        for group in [planned.from, planned.to] {
+            *queued.entry(group).or_default() += planned.vnodes.len();
+        }
+    }
+    queue.sort_by_cached_key(|it| Reverse(queued[&it.from] + queued[&it.to]));
+    all.extend(queue.iter().map(|planned| {
         let (vnodes, count) = (weights.first(planned.vnodes.iter()), planned.vnodes.len());
         begin(
             Policy::PlannedMoves,
@@ -119,6 +160,12 @@ fn of_vnodes(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
             PlannedMove { vnodes, ..*planned },
         )
     }));
+    all
+}
+
+fn of_vnodes(catalog: &Catalog, health: &Health, slots: &CopySlots<'_>) -> Vec<Proposal> {
+    let (pending, weights) = (catalog.pending(), &health.weights);
+    let mut all = of_queued_vnodes(catalog, health, slots);
     let (epoch, manual) = (catalog.epoch(), catalog.manual_vnodes());
     let is_queued = |group: GroupId| pending.planned.iter().any(|it| it.to == group);
     let is_new = |group: GroupId| {
@@ -180,7 +227,7 @@ fn of_balance_during_outage(catalog: &Catalog, health: &Health) -> Option<Propos
     })
 }
 
-fn of_leaders(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
+fn of_leaders(catalog: &Catalog, health: &Health, slots: &CopySlots<'_>) -> Vec<Proposal> {
     let (leaders, preferred, placement) = (
         &health.leaders,
         &health.preferred_leaders,
@@ -213,12 +260,26 @@ fn of_leaders(catalog: &Catalog, health: &Health) -> Vec<Proposal> {
         let transfers = planner::zone_transfers(leaders, voters, preferred).into_iter();
         all.extend(transfers.map(|it| transfer(policy, it)));
     }
-    let nodes = if preferred.is_empty() {
-        &health.can_lead
-    } else {
-        preferred
+    let mut nodes = match preferred.is_empty() {
+        true => &health.can_lead - &health.catching_up,
+        false => preferred.clone(),
     };
-    let wanted = planner::lead(catalog, leaders, nodes, health.oracle, &health.weights);
+    // During a rolling restart, the next node has reserved its stop.
+    nodes.retain(|node| !health.impaired.contains_key(node));
+    // A new leader would restart the group's copy.
+    let is_held = |id: &GroupId| {
+        health.disputed.contains(id) || slots.is_changing(*id) || slots.is_moving(*id)
+    };
+    let held = BTreeSet::from_iter(leaders.keys().copied().filter(is_held));
+    let wanted = planner::lead(
+        catalog,
+        leaders,
+        &nodes,
+        health.oracle,
+        &health.weights,
+        &held,
+    )
+    .into_iter();
     all.extend(wanted.map(|(group, to)| transfer(Policy::Leaders, (group, leaders[&group], to))));
     all
 }

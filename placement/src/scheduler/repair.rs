@@ -1,17 +1,20 @@
 //! Plans the replacement of replicas on draining or dead nodes, and new replicas for under-replicated groups.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use caucus_api::placement::plan_status::PlanOrigin;
 use caucus_ring::{FormatLevel, Group, GroupId, GroupState, NodeId, PendingChanges};
 
-use super::Health;
+use super::{CopySlots, Health, Hold, REPAIR_SLOTS};
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, MoveStep};
-use crate::planner::PlannerLimits;
+use crate::planner::{PlannerLimits, replica_counts};
+
+/// While fewer changes run, a repair accepts a worse node instead of waiting for the best one, whose copy may be stuck.
+const CONCURRENT_REPAIRS_MIN: usize = 2;
 
 /// A group that needs another replica.
-struct RepairCandidate<'c> {
-    group: &'c Group,
+struct RepairCandidate {
+    group: Group,
     /// The number of replicas on live nodes.
     live: usize,
     /// The node whose replica is replaced. `None` if the group is under-replicated.
@@ -38,79 +41,98 @@ pub(crate) fn abort_disputed_move(catalog: &Catalog, health: &Health) -> Option<
     pending.supports(FormatLevel::Release0_5).then_some(abort)
 }
 
-/// Returns the first of the [`repairs`] that the catalog accepts.
+/// Returns the first of the [`repairs`] that can start, and that the catalog accepts.
 pub(crate) fn repair(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Option<Command> {
-    let mut all = repairs(catalog, health, limits).into_iter();
-    all.find(|command| catalog.refusal(command).is_none())
+    let mut all = repairs(catalog, health, limits);
+    let found = all.find(|(command, hold)| hold.is_none() && catalog.refusal(command).is_none());
+    found.map(|(command, _)| command)
 }
 
 /// Returns the alternatives for the next membership change, the most urgent first: rollbacks, and then the groups with
-/// the fewest live replicas.
-pub(crate) fn repairs(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Vec<Command> {
-    let (pending, placement, dead) = (catalog.pending(), catalog.placement(), &health.dead);
-    if !pending.supports(FormatLevel::Moves) {
-        return Vec::new();
+/// the fewest live replicas. Each comes with the concurrency limit that it would exceed.
+pub(crate) fn repairs<'a>(
+    catalog: &'a Catalog,
+    health: &'a Health,
+    limits: PlannerLimits,
+) -> impl Iterator<Item = (Command, Option<Hold>)> + 'a {
+    let (pending, placement) = (catalog.pending(), catalog.placement());
+    let slots = CopySlots::new(catalog, &pending, health, limits);
+    let groups = placement.iter().chain(catalog.groups());
+    let groups = Vec::from_iter(groups.filter(|_| pending.supports(FormatLevel::Moves)));
+    let rollbacks = groups
+        .iter()
+        .filter_map(|it| rollback(catalog, it, &pending, health));
+    let rollbacks = Vec::from_iter(rollbacks.map(|command| (command, None)));
+    let mut lacking = Vec::from_iter(
+        groups
+            .iter()
+            .filter_map(|it| candidate(catalog, it, &pending, health)),
+    );
+    lacking.sort_by_cached_key(|it| {
+        (
+            it.waits,
+            it.live,
+            slots.sent_by_leader(it.group.id),
+            it.group.id,
+        )
+    });
+    let counts = replica_counts(catalog, &pending);
+    let changes = lacking.into_iter().filter_map(move |candidate| {
+        let spare = health.spare_nodes(catalog, &pending, &candidate.group, candidate.from);
+        let spare = spare.into_iter().filter(|(_, hold)| hold.is_none());
+        let spare = spare.map(|(node, _)| (node, counts.get(&node).copied().unwrap_or(0)));
+        let heir = candidate
+            .from
+            .and_then(|it| pending.heirs.get(&it).copied());
+        let to = place(catalog, &candidate, heir, &spare.collect(), &slots)?;
+        let change = ChangeReplicas {
+            group: candidate.group.id,
+            to: Some(to),
+            from: candidate.from,
+        };
+        // A second snapshot for the same node would exceed the rate at which one sender loads it.
+        let extra = if slots.can_receive(to) {
+            REPAIR_SLOTS
+        } else {
+            0
+        };
+        Some((
+            Command::ChangeReplicas(change),
+            slots.change_hold(&change, extra),
+        ))
+    });
+    rollbacks.into_iter().chain(changes)
+}
+
+fn candidate(
+    catalog: &Catalog,
+    group: &Group,
+    pending: &PendingChanges,
+    health: &Health,
+) -> Option<RepairCandidate> {
+    let (nodes, dead) = (
+        || group.replicas.iter().map(|replica| replica.node),
+        &health.dead,
+    );
+    let live = nodes().filter(|node| health.is_live(*node)).count();
+    let is_settled = group.state == GroupState::Active && !pending.replicas.contains_key(&group.id);
+    // A membership change needs a quorum.
+    if !is_settled || 2 * live <= group.replicas.len() {
+        return None;
     }
-    let groups = || placement.iter().chain(catalog.groups());
-    let mut commands =
-        Vec::from_iter(groups().filter_map(|it| rollback(catalog, it, &pending, health)));
-    let (mut busy, mut running) = (BTreeSet::<NodeId>::new(), 0);
-    for (group, change) in groups().filter_map(|it| Some((it, pending.replicas.get(&it.id)?))) {
-        let joins = change.joins.and_then(|id| Some(group.replica(id)?.node));
-        // A change that cannot proceed copies nothing, and must not hold up other groups.
-        if health.has_quorum(group) && joins.is_none_or(|node| health.is_live(node)) {
-            busy.extend(joins);
-            running += 1;
-        }
-    }
-    if running >= limits.replica_changes {
-        return commands;
-    }
-    let lacking = |group| {
-        let group: &Group = group;
-        let nodes = || group.replicas.iter().map(|replica| replica.node);
-        let live = nodes().filter(|node| health.is_live(*node)).count();
-        let is_settled =
-            group.state == GroupState::Active && !pending.replicas.contains_key(&group.id);
-        // A membership change needs a quorum.
-        if !is_settled || 2 * live <= group.replicas.len() {
-            return None;
-        }
-        // A dead node may have the only correct replica of a disputed group.
-        let is_dead = |node: &NodeId| dead.contains(node) && !health.disputed.contains(&group.id);
-        let goes = |node: &NodeId| pending.draining.contains(node) || is_dead(node);
-        // Replacing a dead replica is more urgent than draining a live one.
-        let from = nodes().filter(goes).max_by_key(|node| dead.contains(node));
-        let has_few = group.replicas.len() < catalog.replicas_wanted(group.id);
-        let has_lost = from.is_none_or(|from| dead.contains(&from));
-        (from.is_some() || has_few).then_some(RepairCandidate {
-            group,
-            live,
-            from,
-            waits: group.id == GroupId::PLACEMENT && !has_lost,
-        })
-    };
-    let mut lacking: Vec<RepairCandidate<'_>> = groups().filter_map(lacking).collect();
-    lacking.sort_by_key(|lacking| (lacking.waits, lacking.live, lacking.group.id));
-    let mut loads = BTreeMap::<NodeId, usize>::new();
-    for replica in catalog.groups().flat_map(|group| &group.replicas) {
-        *loads.entry(replica.node).or_default() += 1;
-    }
-    for candidate in lacking {
-        let (group, from) = (candidate.group, candidate.from);
-        // A healthy group waits for its designated replacement or its zone.
-        let can_wait = from.is_some() && candidate.live == group.replicas.len();
-        let heir = from.and_then(|from| pending.heirs.get(&from).copied());
-        let mut spare = health.spare_nodes(catalog, &pending, group, from);
-        spare.retain(|(node, hold)| hold.is_none() && (can_wait || !busy.contains(node)));
-        let load = |it: NodeId| (busy.contains(&it), loads.get(&it).copied().unwrap_or(0));
-        let spare = BTreeMap::from_iter(spare.into_iter().map(|(it, _)| (it, load(it))));
-        let (to, group) = (place(catalog, group, from, heir, &spare), group.id);
-        if to.is_some_and(|node| !busy.contains(&node)) {
-            commands.push(Command::ChangeReplicas(ChangeReplicas { group, to, from }));
-        }
-    }
-    commands
+    // A dead node may have the only correct replica of a disputed group.
+    let is_dead = |node: &NodeId| dead.contains(node) && !health.disputed.contains(&group.id);
+    let goes = |node: &NodeId| pending.draining.contains(node) || is_dead(node);
+    // Replacing a dead replica is more urgent than draining a live one.
+    let from = nodes().filter(goes).max_by_key(|node| dead.contains(node));
+    let has_few = group.replicas.len() < catalog.replicas_wanted(group.id);
+    let has_lost = from.is_none_or(|from| dead.contains(&from));
+    (from.is_some() || has_few).then(|| RepairCandidate {
+        group: group.clone(),
+        live,
+        from,
+        waits: group.id == GroupId::PLACEMENT && !has_lost,
+    })
 }
 
 /// Returns the rollback of a change whose target has failed since it was chosen, or whose leaving voter is needed now.
@@ -136,31 +158,35 @@ fn rollback(
     }))
 }
 
-/// Returns the best node for a new replica of `group` that replaces the one on `from`. The order of preference is the
-/// designated replacement of `from`, the zone with the fewest replicas of the group, and the node with the lowest load.
-/// `loads` tells for each available node whether it is receiving a replica, and how many it has.
+/// Returns the node for a group's new replica, among the available nodes in `counts`. The order of preference is the
+/// designated replacement `heir`, the zone with the fewest replicas of the group, and the node with the fewest replicas.
+///
+/// If the best node is busy, the group waits for it, unless a free node is good enough. Balancing would move the replica
+/// away from any other node again.
 fn place(
     catalog: &Catalog,
-    group: &Group,
-    from: Option<NodeId>,
+    candidate: &RepairCandidate,
     heir: Option<NodeId>,
-    loads: &BTreeMap<NodeId, (bool, usize)>,
+    counts: &BTreeMap<NodeId, usize>,
+    slots: &CopySlots<'_>,
 ) -> Option<NodeId> {
-    let replicas = group.replicas.iter();
-    let stays = replicas.filter(|replica| Some(replica.node) != from);
+    let (replicas, from) = (&candidate.group.replicas, candidate.from);
+    let stays = replicas.iter().filter(|replica| Some(replica.node) != from);
     let zones: Vec<&str> = stays
         .filter_map(|replica| Some(&*catalog.node(replica.node)?.node.zone))
         .collect();
-    let nodes = catalog.nodes().map(|record| &record.node);
-    let free = nodes.filter(|node| loads.contains_key(&node.id));
-    let best = free.min_by_key(|node| {
-        let is_other = Some(node.id) != heir;
-        (
-            is_other,
-            zones.iter().filter(|zone| **zone == node.zone).count(),
-            loads[&node.id],
-            node.id,
-        )
+    let ranked = counts.iter().filter_map(|(&node, &count)| {
+        let zone = &catalog.node(node)?.node.zone;
+        let neighbors = zones.iter().filter(|it| *it == zone).count();
+        Some(((Some(node) != heir, neighbors), count, node))
     });
-    best.map(|node| node.id)
+    let (best_rank, fewest, best) = ranked.clone().min()?;
+    let is_urgent = from.is_none() || candidate.live < replicas.len();
+    let has_few_running = slots.changes < CONCURRENT_REPAIRS_MIN;
+    let free = ranked.filter(|(.., node)| slots.can_receive(*node)).min();
+    let free = free.filter(|&(rank, count, _)| match rank == best_rank {
+        true => is_urgent || has_few_running || count <= fewest + 1,
+        false => is_urgent && has_few_running,
+    });
+    Some(free.map_or(best, |(.., node)| node))
 }

@@ -4,7 +4,7 @@ use caucus_ring::{Group, GroupState, Node};
 
 use super::Health;
 use crate::catalog::{Catalog, ChangeReplicas};
-use crate::planner::members;
+use crate::planner::{members, replica_counts};
 
 /// Returns the next removal of a surplus replica. Only the nodes with a current report count as live.
 pub(crate) fn shrink(catalog: &Catalog, health: &Health) -> Option<ChangeReplicas> {
@@ -25,13 +25,10 @@ pub(crate) fn shrink(catalog: &Catalog, health: &Health) -> Option<ChangeReplica
     let due = catalog.groups().chain(&placement).filter(is_due);
     // Disputed groups come last, because admission holds their changes back.
     let group = due.min_by_key(|it| health.disputed.contains(&it.id))?;
-    let members = members(catalog, group);
+    let (members, counts) = (members(catalog, group), replica_counts(catalog, &pending));
     // A silent or impaired node loses its replica first, so the remaining voters keep their live majority.
     let from = members.iter().max_by_key(|node| {
         let is_neighbor = |other: &&&Node| other.zone == node.zone;
-        let load = catalog
-            .groups()
-            .filter(|it| it.replica_on(node.id).is_some());
         (
             !live.contains(&node.id),
             !health.is_writable(node.id),
@@ -39,7 +36,7 @@ pub(crate) fn shrink(catalog: &Catalog, health: &Health) -> Option<ChangeReplica
             pending.draining.contains(&node.id),
             members.iter().filter(is_neighbor).count(),
             group.preferred_leader() != Some(node.id),
-            load.count(),
+            counts.get(&node.id),
         )
     })?;
     Some(ChangeReplicas {

@@ -31,10 +31,19 @@ pub(crate) fn next_of(
     health: &Health,
     limits: PlannerLimits,
 ) -> Option<Command> {
-    let mut proposals = proposals::propose(catalog, health);
+    let constraints = Constraints::new(catalog, health, limits);
+    let mut proposals = proposals::propose(catalog, health, &constraints.slots);
     proposals.retain(|proposal| policies.contains(&proposal.policy));
-    let decisions = admit(proposals, &Constraints::new(catalog, health, limits));
+    let decisions = admit(proposals, &constraints);
     decisions.iter().find_map(Decision::command).cloned()
+}
+
+/// Makes the current number of groups the operator's choice, so that replica moves do not wait for new groups.
+pub(crate) fn keep_group_count(catalog: &mut Catalog) {
+    for is_emptied in [true, false] {
+        let command = Command::EmptyGroup(GroupId(1), is_emptied);
+        catalog.apply(command).answer.unwrap();
+    }
 }
 
 pub(super) fn vnode_move(catalog: &Catalog, from: u32, to: u32) -> Command {
@@ -169,7 +178,8 @@ fn the_stuck_changes_of_a_lost_group_hold_back_no_other_group() {
     };
     let mut health = healthy(&catalog, &Weights::default());
     let waits = Some(Hold::Waits(Condition::ReplicaChange));
-    assert_eq!(unrelated(&health), [waits; 3]);
+    let limit = Some(Hold::Limit("balance.replica_changes"));
+    assert_eq!(unrelated(&health), [waits, waits, limit]);
 
     health.without_quorum = [GroupId(1)].into();
     assert_eq!(unrelated(&health), [None; 3]);
@@ -325,10 +335,10 @@ fn a_delay_restarts_with_another_proposal_and_a_cooldown_follows_a_change() {
     let samples = [(4, 0), (4, 59), (5, 60), (5, 119), (5, 120)];
     let results = samples.map(|(nodes, at)| is_due(Policy::AddGroups, Some(nodes), at));
     assert_eq!(results, [false, false, false, false, true]);
-    let results = [200, 499, 500, 559, 560].map(|at| is_due(Policy::Leaders, Some(0), at));
+    let results = [200, 799, 800, 4399, 4400].map(|at| is_due(Policy::Balance, Some(0), at));
     assert_eq!(results, [false, false, true, false, true]);
     assert_eq!(
-        [600, 9000].map(|at| is_due(Policy::Balance, None, at)),
+        [9000, 19000].map(|at| is_due(Policy::Balance, None, at)),
         [false; 2]
     );
 }

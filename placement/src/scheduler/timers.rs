@@ -6,7 +6,7 @@ use std::time::Duration;
 use caucus_api::placement::plan_status::PlanOrigin;
 use caucus_ring::{GroupId, NodeId, RulesChange, VnodeMove};
 
-use super::{Decision, Health, Hold, Policy, Proposal};
+use super::{Action, Decision, Health, Hold, Policy, Proposal};
 use crate::catalog::{Catalog, Command, PlanCommand, RulesStep};
 
 /// The timeout of each scan of a routing rule change. The second scan freezes vnodes.
@@ -18,6 +18,8 @@ const SLOW_MOVE_BYTES_PER_S: u64 = 1 << 20;
 const MANUAL_PLACEMENT_TIME: Duration = Duration::from_secs(3600);
 /// The time for which the running nodes of a zone do not take over the share of those that are down.
 const ZONE_RETURN_TIME: Duration = Duration::from_secs(600);
+/// The time after a leadership transfer within which the new leader reports it.
+const TRANSFER_REPORT_TIME: Duration = Duration::from_secs(2);
 
 /// The subject of a timer. A timer runs while its subject keeps the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +42,8 @@ pub(crate) struct Timers {
     running: BTreeMap<Timed, (u64, Duration)>,
     /// The start of each cool-down.
     acted_at: BTreeMap<Policy, Duration>,
+    /// The last leadership transfer from or to each node, with its time.
+    transfers: BTreeMap<NodeId, (Action, Duration)>,
     are_ignored: bool,
 }
 
@@ -120,6 +124,15 @@ impl Timers {
         !self.are_ignored && self.now < self.since(Timed::Zone(first), Some(0)) + ZONE_RETURN_TIME
     }
 
+    /// Records that a node has received the order to transfer a leadership.
+    pub(crate) fn record_transfer(&mut self, group: GroupId, from: NodeId, to: NodeId) {
+        let (now, cooldown) = (self.now, Policy::Leaders.rules().cooldown);
+        self.transfers.retain(|_, (_, at)| now < *at + cooldown);
+        let transfer = (Action::Transfer { group, from, to }, now);
+        self.transfers
+            .extend([(from, transfer.clone()), (to, transfer)]);
+    }
+
     pub(crate) fn start_cooldown(&mut self, policy: Policy) {
         self.acted_at.insert(policy, self.now);
     }
@@ -131,8 +144,22 @@ impl Timers {
         if is_recent(since, rules.delay) {
             return Some(Hold::Delay(rules.delay));
         }
-        let acted_at = self.acted_at.get(&proposal.policy)?;
-        is_recent(*acted_at, rules.cooldown).then_some(Hold::Cooldown(rules.cooldown))
+        let mut acted_at = self.acted_at.get(&proposal.policy);
+        if let (Policy::Leaders, Action::Transfer { from, to, .. }) =
+            (proposal.policy, &proposal.action)
+        {
+            let last = |node: &NodeId| self.transfers.get(node);
+            let is_busy =
+                |node: &&NodeId| last(node).is_some_and(|it| is_recent(it.1, TRANSFER_REPORT_TIME));
+            if let Some(node) = [from, to].into_iter().find(is_busy) {
+                return Some(Hold::RecentTransfer(*node));
+            }
+            // A transfer that is still wanted has failed, and each attempt pauses the group's writes.
+            acted_at = last(from)
+                .filter(|it| it.0 == proposal.action)
+                .map(|it| &it.1);
+        }
+        is_recent(*acted_at?, rules.cooldown).then_some(Hold::Cooldown(rules.cooldown))
     }
 
     fn since(&self, timed: Timed, key: Option<u64>) -> Duration {

@@ -6,6 +6,7 @@ use caucus_ring::{GroupId, NodeId};
 
 use super::{Action, Health, Hold, Policy, Proposal};
 use crate::catalog::{Catalog, Command};
+use crate::planner;
 
 /// Returns the shard nodes of each named zone, in ascending order and without the draining ones.
 fn zones(catalog: &Catalog) -> Vec<Vec<NodeId>> {
@@ -46,9 +47,12 @@ impl Health {
         if !self.is_partly_down(zone) || !self.timers.awaits_zone(zone[0]) {
             return None;
         }
-        let replicas = || catalog.groups().flat_map(|group| &group.replicas);
-        let share = replicas().count().div_ceil(all.len() * zone.len());
-        let held = replicas().filter(|replica| replica.node == to).count();
+        let counts = planner::replica_counts(catalog, &catalog.pending());
+        let share = counts
+            .values()
+            .sum::<usize>()
+            .div_ceil(all.len() * zone.len());
+        let held = counts.get(&to).copied().unwrap_or(0);
         (held >= share).then_some(Hold::ZonePartlyDown(to))
     }
 }
@@ -60,7 +64,7 @@ mod tests {
     use caucus_ring::Roles;
 
     use super::*;
-    use crate::planner::{self, PlannerLimits};
+    use crate::planner::PlannerLimits;
     use crate::scheduler::forecast::settled;
     use crate::scheduler::schedule;
     use crate::scheduler::tests::next_of;

@@ -9,6 +9,7 @@ use crate::catalog::{
 };
 use crate::controller::{self, ClusterInitSettings};
 use crate::planner::PlannerLimits;
+use crate::scheduler::tests::keep_group_count;
 use crate::scheduler::{self, Constraints, Health, Hold, Policy, Proposal, Timers};
 use crate::{Bootstrap, Voter};
 
@@ -433,16 +434,16 @@ fn a_node_with_only_the_placement_role_is_replaced_at_its_address() {
 #[test]
 fn corrupt_replicas_are_rebuilt_within_the_limit_of_changes() {
     let mut catalog = upgraded();
-    let first = |group: &caucus_ring::Group| (group.id, group.replicas[0].id);
+    let first = |group: &caucus_ring::Group| Some((group.id, group.replica_on(NodeId(1))?.id));
     let health = Health {
-        to_rebuild: catalog.groups().map(first).collect(),
+        to_rebuild: catalog.groups().filter_map(first).collect(),
         ..silent(&catalog, &[])
     };
     while let Some(command) = decide(&catalog, &health, &beginning()) {
         assert!(matches!(command, Command::Rebuild(_)), "{command:?}");
         catalog.apply(command).answer.unwrap();
     }
-    let limit = PlannerLimits::default().replica_changes;
+    let limit = PlannerLimits::default().replica_changes_per_node + crate::scheduler::REPAIR_SLOTS;
     assert_eq!(catalog.pending().replicas.len(), limit);
 }
 
@@ -455,6 +456,7 @@ fn balancing_skips_silent_nodes_and_possible_replacements() {
         catalog.apply(drain).answer.unwrap();
         catalog.apply(Command::Pause(false)).answer.unwrap();
         register_at(&mut catalog, 5, address_of, Roles::ALL);
+        keep_group_count(&mut catalog);
         let limits = PlannerLimits {
             is_auto: true,
             ..PlannerLimits::default()
@@ -466,7 +468,7 @@ fn balancing_skips_silent_nodes_and_possible_replacements() {
     assert!(gets_a_replica(5, &[]));
     assert!(!gets_a_replica(2, &[]));
     assert!(!gets_a_replica(2, &[2, 5]));
-    // The change would block all balancing until the node is declared dead.
+    // The change would block its group until the node is declared dead.
     assert!(!gets_a_replica(5, &[5]));
 }
 
@@ -475,6 +477,7 @@ fn a_node_with_the_last_copy_of_lost_writes_keeps_its_replicas() {
     let mut catalog = upgraded();
     catalog.apply(Command::Pause(false)).answer.unwrap();
     register_at(&mut catalog, 5, 5, Roles::ALL);
+    keep_group_count(&mut catalog);
     let limits = PlannerLimits {
         is_auto: true,
         ..PlannerLimits::default()
@@ -496,6 +499,7 @@ fn a_disputed_group_changes_only_on_request() {
     let mut catalog = upgraded();
     catalog.apply(Command::Pause(false)).answer.unwrap();
     register_at(&mut catalog, 5, 5, Roles::ALL);
+    keep_group_count(&mut catalog);
     let limits = PlannerLimits {
         is_auto: true,
         ..PlannerLimits::default()

@@ -148,8 +148,10 @@ fn a_new_node_gets_a_group_without_further_commands() {
     });
     let groups = run(&site, "group list -o json").json();
     assert_eq!(groups.as_array().map(Vec::len), Some(4), "{groups}");
-    let node = run(&site, "node show 4 -o json").json();
-    assert!(node["replicas"].as_u64() >= Some(2), "{node}");
+    // Replicas move only after the new group has its vnodes.
+    wait_until("a second replica on the new node", LIMIT, || {
+        run(&site, "node show 4 -o json").json()["replicas"].as_u64() >= Some(2)
+    });
     for number in 0..20 {
         let value = run(&site, &format!("kv get /{number}/key")).succeeds();
         assert_eq!(value, number.to_string());

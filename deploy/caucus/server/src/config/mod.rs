@@ -225,6 +225,8 @@ pub(crate) struct Balance {
     pub(crate) auto_rebuild: bool,
     pub(crate) colocate_waiters: u32,
     pub(crate) leader_zone: String,
+    pub(crate) moves_per_node: usize,
+    pub(crate) replica_changes_per_node: usize,
     pub(crate) moves: usize,
     pub(crate) replica_changes: usize,
     pub(crate) bytes_per_second: u64,
@@ -233,12 +235,15 @@ pub(crate) struct Balance {
 impl Balance {
     /// Returns these settings as the planner's limits.
     pub(crate) fn limits(&self, snapshot_bytes_per_second: u64) -> PlannerLimits {
+        let or_unlimited = |limit: usize| if limit == 0 { usize::MAX } else { limit };
         PlannerLimits {
             is_auto: self.auto,
             auto_rebuild: self.auto_rebuild,
             colocate_waiters: self.colocate_waiters,
-            moves: self.moves,
-            replica_changes: self.replica_changes,
+            moves: or_unlimited(self.moves),
+            replica_changes: or_unlimited(self.replica_changes),
+            moves_per_node: self.moves_per_node,
+            replica_changes_per_node: self.replica_changes_per_node,
             move_bytes_per_second: self.bytes_per_second,
             snapshot_bytes_per_second,
         }

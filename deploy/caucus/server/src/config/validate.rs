@@ -139,8 +139,11 @@ impl Balance {
     /// Validates the zone, and the concurrency and rate limits.
     fn work(&self) -> Result<(), String> {
         short_name("balance.leader_zone", &self.leader_zone)?;
-        within("balance.moves", self.moves, 1, 64)?;
-        within("balance.replica_changes", self.replica_changes, 1, 64)?;
+        within("balance.moves", self.moves, 0, 64)?;
+        within("balance.replica_changes", self.replica_changes, 0, 64)?;
+        within("balance.moves_per_node", self.moves_per_node, 1, 64)?;
+        let changes = self.replica_changes_per_node;
+        within("balance.replica_changes_per_node", changes, 1, 64)?;
         // Slower moves would never finish.
         let bytes = self.bytes_per_second;
         within("balance.bytes_per_second", bytes, 1 << 16, 1 << 40)
