@@ -29,7 +29,7 @@ use crate::log::{
     OpenError, synced,
 };
 use crate::net::{
-    Acked, DialerFactory, Directory, Inbox, LeaderChecks, RateLimit, ReplicaReceiver,
+    Acked, CopyRate, DialerFactory, Directory, Inbox, LeaderChecks, RateLimit, ReplicaReceiver,
     nothing_committed,
 };
 use crate::quarantine::Quarantine;
@@ -134,6 +134,14 @@ impl Host {
     /// Returns the handler for incoming Raft frames.
     pub fn inbox(&self) -> Arc<Inbox> {
         self.inbox.clone()
+    }
+
+    /// Returns the node's rate limit for copies other than snapshots. All returned values share one budget.
+    pub fn copy_rate(&self, bytes_per_second: u64) -> CopyRate {
+        CopyRate {
+            node: self.snapshot_rate.clone(),
+            bytes_per_second,
+        }
     }
 
     /// Returns the replicas that have data on this node, running or not.

@@ -95,7 +95,7 @@ pub use host::{CorruptReplica, Host, HostParts};
 pub use leadership::Leadership;
 pub use members::Members;
 pub use metrics::describe as describe_metrics;
-pub use net::{Directory, Inbox};
+pub use net::{CopyRate, Directory, Inbox};
 pub use options::Options;
 pub use run_blocking::run_blocking;
 pub use space::GroupSpace;

@@ -30,6 +30,7 @@ use caucus_api::placement::move_status::State;
 use caucus_api::{CommandBody, Failure};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
+use caucus_raft::CopyRate;
 use caucus_ring::{ClusterMap, FormatLevel, GroupId, VnodeMove, VnodeSet};
 use caucus_state::MoveStep;
 use caucus_sync::atomic::{AtomicU64, Ordering};
@@ -62,7 +63,7 @@ pub(crate) struct Mover {
     pub(crate) compactions: Arc<ConfirmedCompactions>,
     pub(crate) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     /// See [`Options::move_bytes_per_second`](crate::Options::move_bytes_per_second).
-    pub(crate) bytes_per_second: u64,
+    pub(crate) rate: CopyRate,
     /// The number of times this replica has started to send.
     pub(crate) begun: AtomicU64,
     /// The last term in which this replica, as leader, had applied all entries of earlier leaders and completed their

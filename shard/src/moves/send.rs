@@ -330,6 +330,7 @@ impl<'a> Sender<'a> {
         loop {
             if let Some(pace) = &mut self.pace {
                 pace.begin_pass(number == 0 && !is_repeated);
+                pace.is_finishing = before <= LAST_BYTES;
             }
             let bytes;
             (copy, bytes) = self
@@ -511,8 +512,10 @@ impl<'a> Sender<'a> {
         };
         self.arrived(ahead - 1).await?;
         if let Some(pace) = &mut self.pace {
-            let least = bytes as f64 / self.mover.bytes_per_second as f64;
-            pace.wait(Duration::from_secs_f64(least)).await;
+            pace.wait(self.mover.rate.duration(bytes as usize)).await;
+            if !pace.is_finishing {
+                self.mover.rate.admit(bytes as usize).await;
+            }
         }
         let (txns, to) = (self.mover.txns.clone(), self.known.to.0);
         let call = Call::Content(content);

@@ -407,8 +407,8 @@ impl Shard {
         txns: &TxnCoordinator,
         removed: &CancellationToken,
     ) {
-        let maps = &self.inner.parts.maps;
-        let placement = &self.inner.parts.activations;
+        let parts = &self.inner.parts;
+        let (maps, placement) = (&parts.maps, &parts.activations);
         let group = replica.group.clone();
         let changes = follow_changes(group, maps.clone(), placement.clone());
         self.spawn_until(removed, changes);
@@ -418,7 +418,7 @@ impl Shard {
             placement: placement.clone(),
             compactions: self.inner.compactions.clone(),
             maps: maps.clone(),
-            bytes_per_second: self.inner.parts.options.move_bytes_per_second,
+            rate: parts.host.copy_rate(parts.options.move_bytes_per_second),
             begun: AtomicU64::new(0),
             caught_up: AtomicU64::new(0),
             last_copied: AtomicU64::new(0),

@@ -27,6 +27,7 @@ pub(crate) use receive::CALLS_PENDING_MAX;
 pub use receive::Inbox;
 pub(crate) use receive::ReplicaReceiver;
 pub(crate) use send::DialerFactory;
+pub use snapshot_pace::CopyRate;
 pub(crate) use snapshot_pace::RateLimit;
 
 /// Resolves node ids to addresses.

@@ -1,5 +1,6 @@
-//! The rate limit and the progress reports of snapshot transfers.
+//! The rate limits of a node's copies, and the progress reports of snapshot transfers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_sync::Mutex;
@@ -11,13 +12,15 @@ const BURST: Duration = Duration::from_millis(50);
 /// The interval of the progress line in the log.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// The limit that all snapshots sent by a node share.
+/// The limit that all snapshots sent by a node share. Other copies take their part of it through a [`CopyRate`].
 #[derive(Debug)]
 pub(crate) struct RateLimit {
     /// Zero is no limit.
     bytes_per_second: u64,
     /// The time at which the rate limit will have covered all admitted bytes.
     paid_at: Mutex<Option<Instant>>,
+    /// The same time for the other copies alone, under their own limit.
+    others_paid_at: Mutex<Option<Instant>>,
 }
 
 impl RateLimit {
@@ -25,26 +28,59 @@ impl RateLimit {
         RateLimit {
             bytes_per_second,
             paid_at: Mutex::new(None),
+            others_paid_at: Mutex::new(None),
         }
     }
 
     /// Waits until `bytes` may be sent. Callers are admitted in order.
     pub(super) async fn admit(&self, bytes: usize) {
-        let delay = self.reserve(bytes, Instant::now());
-        if !delay.is_zero() {
-            tokio::time::sleep(delay).await;
-        }
+        admit(&self.paid_at, bytes, self.bytes_per_second).await;
+    }
+}
+
+/// The limit that a node's copies other than snapshots share. Together with the snapshots, they stay within the higher of
+/// the two limits.
+#[derive(Debug)]
+pub struct CopyRate {
+    pub(crate) node: Arc<RateLimit>,
+    pub(crate) bytes_per_second: u64,
+}
+
+impl CopyRate {
+    /// Returns the time that `bytes` take at this rate.
+    pub fn duration(&self, bytes: usize) -> Duration {
+        cost(bytes, self.bytes_per_second)
     }
 
-    fn reserve(&self, bytes: usize, now: Instant) -> Duration {
-        if self.bytes_per_second == 0 {
-            return Duration::ZERO;
+    /// Waits until `bytes` may be sent. Callers are admitted in order.
+    pub async fn admit(&self, bytes: usize) {
+        let node = &self.node;
+        admit(&node.others_paid_at, bytes, self.bytes_per_second).await;
+        if node.bytes_per_second > 0 {
+            let total = node.bytes_per_second.max(self.bytes_per_second);
+            admit(&node.paid_at, bytes, total).await;
         }
-        let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-        let mut paid_at = self.paid_at.lock().expect("the mutex is not poisoned");
+    }
+}
+
+fn cost(bytes: usize, bytes_per_second: u64) -> Duration {
+    match bytes_per_second {
+        0 => Duration::ZERO,
+        rate => Duration::from_secs_f64(bytes as f64 / rate as f64),
+    }
+}
+
+async fn admit(paid_at: &Mutex<Option<Instant>>, bytes: usize, bytes_per_second: u64) {
+    let now = Instant::now();
+    let start = {
+        let mut paid_at = paid_at.lock().expect("the mutex is not poisoned");
         let start = paid_at.map_or(now, |paid_at| paid_at.max(now));
-        *paid_at = Some(start + cost);
-        (start - now).saturating_sub(BURST)
+        *paid_at = Some(start + cost(bytes, bytes_per_second));
+        start
+    };
+    let delay = (start - now).saturating_sub(BURST);
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
     }
 }
 
@@ -115,9 +151,42 @@ mod tests {
             assert!((9800..=10_000).contains(&millis), "{millis}");
             tokio::time::sleep(Duration::from_secs(60)).await;
         }
-        let unlimited = RateLimit::new(0);
+        let (unlimited, started) = (RateLimit::new(0), Instant::now());
         for _ in 0..2 {
-            assert_eq!(unlimited.reserve(1 << 30, Instant::now()), Duration::ZERO);
+            unlimited.admit(1 << 30).await;
         }
+        assert_eq!(started.elapsed(), Duration::ZERO);
+    }
+
+    /// Returns the seconds in which a node sends two moves of 4 MiB each, and a snapshot. The rates are in MiB/s.
+    async fn seconds(move_rate: u64, snapshot_rate: u64, snapshot_mib: usize) -> u64 {
+        let (node, started) = (
+            Arc::new(RateLimit::new(snapshot_rate << 20)),
+            Instant::now(),
+        );
+        let copy = || async {
+            let rate = CopyRate {
+                node: node.clone(),
+                bytes_per_second: move_rate << 20,
+            };
+            for _ in 0..64 {
+                rate.admit(64 << 10).await;
+            }
+        };
+        let snapshot = async {
+            for _ in 0..16 * snapshot_mib {
+                node.admit(64 << 10).await;
+            }
+        };
+        tokio::join!(copy(), copy(), snapshot);
+        started.elapsed().as_secs_f64().round() as u64
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn moves_share_their_limit_and_all_copies_share_the_higher_one() {
+        assert_eq!(seconds(1, 8, 0).await, 8);
+        assert_eq!(seconds(1, 0, 100).await, 8);
+        assert_eq!(seconds(1, 1, 4).await, 12);
+        assert_eq!(seconds(4, 1, 0).await, 2);
     }
 }
