@@ -48,8 +48,8 @@ impl Tuning {
         vary(random, &mut shard.reservation_timeout, &[ms(250), ms(2000)]);
         vary(random, &mut shard.move_bytes_per_second, &[64 << 10]);
         vary(random, &mut limits.colocate_waiters, &[1, 4]);
-        vary(random, &mut limits.moves, &[1, 8]);
-        vary(random, &mut limits.replica_changes, &[1, 4]);
+        vary(random, &mut limits.moves, &[1, 2]);
+        vary(random, &mut limits.replica_changes, &[1, 2]);
         vary(random, &mut tuning.append_bytes_max, &[1 << 10, 16 << 10]);
         tuning
     }

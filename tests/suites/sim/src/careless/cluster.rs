@@ -92,6 +92,12 @@ impl OperatedCluster {
             && map.epoch() > self.map.epoch()
         {
             self.note(describe_map(&map));
+            if map.pending().replicas.len() > 2 {
+                self.count("concurrent-replica-changes");
+            }
+            if map.pending().moves.len() > 1 {
+                self.count("concurrent-moves");
+            }
             self.map = map;
         }
         for (id, machine) in self.machines.iter_mut().enumerate() {

@@ -25,7 +25,8 @@ pub(super) struct ClusterShape {
     groups: u32,
     zones: usize,
     is_auto: bool,
-    replica_changes: usize,
+    /// The cluster-wide limit on membership changes. The limits per node apply in any case.
+    replica_changes: Option<usize>,
     /// Whether a silent node is declared dead within an episode.
     has_short_timeouts: bool,
     has_recovery: bool,
@@ -44,10 +45,14 @@ impl ClusterShape {
             nodes,
             voters: (nodes.min(pick(random, &[1, 3, 3, 3, 5, 7])) - 1) | 1,
             factor: nodes.min(pick(random, &[any, 3, extreme])),
-            groups: random.u32(1..=3),
+            // A group has one move at a time, so concurrent moves need more groups.
+            groups: match random.u32(1..=3) {
+                3 if nodes >= 5 => 6,
+                groups => groups,
+            },
             zones: random.usize(0..=4),
             is_auto: random.bool(),
-            replica_changes: pick(random, &[1, 2, 2, 4]),
+            replica_changes: pick(random, &[Some(1), None, None, None]),
             has_short_timeouts: random.u8(..3) == 0,
             has_recovery: false,
         }
@@ -97,7 +102,7 @@ impl ClusterShape {
         settings.bootstrap.replication = self.factor as u32;
         settings.bootstrap.initial_nodes = self.nodes as u32;
         settings.limits.is_auto = self.is_auto;
-        settings.limits.replica_changes = self.replica_changes;
+        settings.limits.replica_changes = self.replica_changes.unwrap_or(usize::MAX);
         if let Some(zone) = id.checked_rem(self.zones) {
             settings.zone = format!("zone-{zone}");
         }

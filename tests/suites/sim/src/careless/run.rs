@@ -43,10 +43,15 @@ pub(super) fn name_of(row: &CommandRow) -> &'static str {
     row.0.split(' ').next().unwrap_or_default()
 }
 
-/// A long run must get every command accepted, and follow these remedies.
+/// A long run must get every command accepted, follow these remedies, and run changes concurrently.
 pub(crate) fn rare_paths() -> Vec<&'static str> {
-    let remedies = ["advised-command", "advised-join"];
-    COMMANDS.iter().map(name_of).chain(remedies).collect()
+    let others = [
+        "advised-command",
+        "advised-join",
+        "concurrent-replica-changes",
+        "concurrent-moves",
+    ];
+    COMMANDS.iter().map(name_of).chain(others).collect()
 }
 
 /// Runs the scenario. Returns its world and the number of responses.
