@@ -108,16 +108,34 @@ impl CopyingCluster {
         (copied, remaining, it.remaining_seconds)
     }
 
-    /// Returns the estimated MiB and seconds of a plan with a rate limit of 10 MiB/s.
+    /// Returns the estimated MiB and seconds of moves, of which the cluster runs up to `moves` at once.
     fn estimate(&self, steps: Vec<PlannedMove>, moves: usize) -> (u64, u64) {
         let limits = PlannerLimits {
             moves,
-            move_bytes_per_second: 10 * MIB,
-            ..PlannerLimits::default()
+            ..rate_limits()
         };
-        let (steps, weights) = (PlanSteps::of_moves(steps), self.health().weights);
-        let estimate = planner::estimate(&self.catalog, &steps, &weights, 0, limits);
+        self.estimate_with(&PlanSteps::of_moves(steps), limits)
+    }
+
+    fn estimate_with(&self, steps: &PlanSteps, limits: PlannerLimits) -> (u64, u64) {
+        let estimate = planner::estimate(&self.catalog, steps, &self.health().weights, 0, limits);
         (estimate.bytes / MIB, estimate.seconds)
+    }
+
+    /// Returns the two groups that have the same preferred leader.
+    fn groups_with_one_leader(&self) -> [u32; 2] {
+        let leader = |id: u32| self.catalog.group(GroupId(id)).unwrap().preferred_leader();
+        let mut pairs = (1..=4).flat_map(|b| (1..b).map(move |a| [a, b]));
+        pairs.find(|[a, b]| leader(*a) == leader(*b)).unwrap()
+    }
+}
+
+/// Returns limits under which a node sends one vnode per second, in a move or in a snapshot.
+fn rate_limits() -> PlannerLimits {
+    PlannerLimits {
+        move_bytes_per_second: 10 * MIB,
+        snapshot_bytes_per_second: 2 * MIB,
+        ..PlannerLimits::default()
     }
 }
 
@@ -266,8 +284,63 @@ fn a_copy_that_began_under_an_earlier_leader_yields_no_rate() {
 #[test]
 fn only_moves_between_different_groups_overlap() {
     let cluster = CopyingCluster::new(FormatLevel::Release0_6);
-    for (to, moves, seconds) in [(4, 1, 10), (4, 2, 5), (2, 2, 10)] {
+    for (to, moves, seconds) in [(4, 1, 12), (4, usize::MAX, 6), (2, usize::MAX, 12)] {
         let steps = vec![cluster.step(1, 2, 5), cluster.step(3, to, 5)];
-        assert_eq!(cluster.estimate(steps, moves), (100, 2 + seconds));
+        assert_eq!(cluster.estimate(steps, moves), (100, seconds));
     }
+}
+
+#[test]
+fn moves_share_the_slots_and_the_rate_limit_of_their_nodes() {
+    let cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let [a, b] = cluster.groups_with_one_leader();
+    let others = Vec::from_iter((1..=4).filter(|it| ![a, b].contains(it)));
+    let one_sender = vec![cluster.step(a, others[0], 5), cluster.step(b, others[1], 5)];
+    assert_eq!(cluster.estimate(one_sender, usize::MAX), (100, 10));
+    let two_senders = vec![cluster.step(others[0], a, 5), cluster.step(others[1], b, 5)];
+    let steps = PlanSteps::of_moves(two_senders);
+    for (moves_per_node, seconds) in [(1, 12), (2, 6)] {
+        let limits = PlannerLimits {
+            moves_per_node,
+            ..rate_limits()
+        };
+        assert_eq!(cluster.estimate_with(&steps, limits), (100, seconds));
+    }
+}
+
+#[test]
+fn replica_copies_overlap_unless_they_share_a_node() {
+    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    join(&mut cluster.catalog, 5, 5);
+    let [a, b] = cluster.groups_with_one_leader();
+    let other = (1..=4).find(|it| ![a, b].contains(it)).unwrap();
+    let seconds = |copies: &[(u32, u32)], replica_changes| {
+        let replicas = copies.iter().map(|&(group, to)| ChangeReplicas {
+            group: GroupId(group),
+            to: Some(NodeId(to)),
+            from: None,
+        });
+        let steps = PlanSteps {
+            replicas: replicas.collect(),
+            ..PlanSteps::default()
+        };
+        cluster
+            .estimate_with(
+                &steps,
+                PlannerLimits {
+                    replica_changes,
+                    ..rate_limits()
+                },
+            )
+            .1
+    };
+    let alone = |group| seconds(&[(group, 4)], usize::MAX);
+    let sequential = alone(a) + alone(other);
+    assert_eq!(
+        seconds(&[(a, 4), (other, 5)], usize::MAX),
+        alone(a).max(alone(other))
+    );
+    assert_eq!(seconds(&[(a, 4), (other, 5)], 1), sequential);
+    assert_eq!(seconds(&[(a, 4), (other, 4)], usize::MAX), sequential);
+    assert_eq!(seconds(&[(a, 4), (b, 5)], usize::MAX), alone(a) + alone(b));
 }
