@@ -130,7 +130,9 @@ impl Lifecycle {
         self.seconds.insert(Operation::LeaderBalance, seconds);
         let leaders = &self.cluster.model.leaders;
         let led = |node| leaders.values().filter(|it| it.0 == node).count();
-        let counts = BTreeSet::from_iter((1..=self.nodes).map(led));
+        // In a large cluster, the oracle is the whole share of its node.
+        let others = (1..=self.nodes).filter(|it| Some(NodeId(*it)) != self.cluster.health.oracle);
+        let counts = BTreeSet::from_iter(others.map(led));
         println!(
             "{} nodes, leaders: {seconds:.0} s, {counts:?} per node",
             self.nodes

@@ -122,7 +122,7 @@ pub(super) struct TimedCluster {
     /// The nodes that are down, each with the time of its failure.
     down: BTreeMap<NodeId, Duration>,
     /// The result of the last reports.
-    health: Health,
+    pub(super) health: Health,
     next_report: Duration,
     is_round_due: bool,
     transferred_at: Duration,
@@ -245,7 +245,9 @@ impl TimedCluster {
         };
         let (all, silent) = (planner::tests::all(catalog), down_for(Duration::ZERO));
         let (live, placement) = (&all - &silent, catalog.placement().unwrap());
-        let mut voters = placement.replicas.iter().map(|it| it.node);
+        let voters = placement.replicas.iter().filter(|it| it.role.votes());
+        let able = voters.map(|it| it.node).filter(|it| live.contains(it));
+        let oracle = able.min_by_key(|it| Some(*it) != self.health.oracle);
         self.model.dead = down_for(self.liveness.dead_after);
         self.model.elect(&live);
         let leaders = self.model.leaders.clone();
@@ -258,7 +260,7 @@ impl TimedCluster {
             silent,
             reporting: live.clone(),
             led_for: now,
-            oracle: voters.find(|it| live.contains(it)),
+            oracle,
             ..self.model.health(&live, &self.model.map())
         };
         self.next_report = now + REPORT_INTERVAL.max((now - self.active_at) / IDLE_PART);
