@@ -256,9 +256,6 @@ impl Reports {
             health.impaired.extend(found.map(|it| (id, it)));
             let headroom = latest.and_then(|about| work.reserves.headroom(id, about));
             health.headroom.extend(headroom.map(|it| (id, it)));
-            if about.is_some_and(|about| about.catching_up) {
-                health.catching_up.insert(id);
-            }
             if about.is_some_and(|about| !about.contradicted_groups.is_empty()) {
                 health.contradicted.insert(id);
             }
@@ -280,6 +277,8 @@ impl Reports {
         health.without_quorum = planner::unready_groups(catalog, &health.live());
         let was_stalled = |id: &NodeId| known.get(id).is_some_and(|about| about.was_stalled);
         health.can_lead = able.into_iter().filter(|id| !was_stalled(id)).collect();
+        let catching_up = known.iter().filter(|(_, about)| about.catching_up);
+        health.catching_up = catching_up.map(|(id, _)| *id).collect();
         health.leaders = liveness.leaders().map(|(id, it)| (id, it.node)).collect();
         let mut unreadable = self.unreadable.lock().expect("the mutex is not poisoned");
         unreadable.assess(catalog, &known, now, &mut health);

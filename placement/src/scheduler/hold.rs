@@ -193,19 +193,23 @@ impl Decision {
             && self.hold.is_some_and(|hold| !hold.is_queued())
     }
 
+    fn remedy_of_refusal(&self) -> &'static str {
+        match self.refusal {
+            // Format level 13 has room for the successor of one of seven replicas.
+            Some(
+                Refusal::Level { .. }
+                | Refusal::Group {
+                    fault: GroupFault::ReplicaCount(_),
+                    ..
+                },
+            ) => "caucus cluster upgrade",
+            Some(_) | None => "",
+        }
+    }
+
     fn remedy(&self, hold: Hold) -> String {
         let text = match (hold, self.proposal.policy) {
-            (Hold::Rejected, _) => match self.refusal {
-                // Format level 13 has room for the successor of one of seven replicas.
-                Some(
-                    Refusal::Level { .. }
-                    | Refusal::Group {
-                        fault: GroupFault::ReplicaCount(_),
-                        ..
-                    },
-                ) => "caucus cluster upgrade",
-                Some(_) | None => "",
-            },
+            (Hold::Rejected, _) => self.remedy_of_refusal(),
             (Hold::FormatLevel, _) => "caucus cluster upgrade",
             (Hold::LostWrites | Hold::Disputed(_), _) => "caucus cluster status",
             (Hold::Following, _) => "caucus follow status",
