@@ -11,6 +11,7 @@ use super::timed_cluster::{Scenario, TimedCluster, ZONES, zoned_catalog};
 use crate::catalog::{Catalog, Command, NodeChange};
 use crate::liveness;
 use crate::planner::{self, PlannerLimits};
+use crate::scheduler::Policy;
 
 const IS_FULL_SIZE: bool = cfg!(feature = "full-size-model");
 const RESTART_DOWN: Duration = Duration::from_secs(2);
@@ -194,7 +195,7 @@ fn fatal_pairs(catalog: &Catalog) -> usize {
 fn rebalancing_gets_faster_with_more_nodes() {
     let (sizes, vnodes, gigabytes, speedup_min) = match IS_FULL_SIZE {
         true => ([12, 100], 4096, 300, 5.0),
-        false => ([6, 18], 144, 20, 1.5),
+        false => ([6, 18], 144, 20, 2.0),
     };
     let scenario = Scenario {
         vnodes,
@@ -207,8 +208,13 @@ fn rebalancing_gets_faster_with_more_nodes() {
         let runs = sizes.map(|nodes| scope.spawn(move || Lifecycle::complete(scenario, nodes)));
         runs.map(|run| run.join().unwrap())
     });
-    for operation in [Operation::Doubling, Operation::ZoneReturn] {
-        let speedup = small.seconds[&operation] / large.seconds[&operation];
+    // The wait for further new nodes is the same at every size, like the wait before a repair.
+    let join_wait = Policy::AddGroups.rules().delay.as_secs_f64();
+    for (operation, wait) in [
+        (Operation::Doubling, join_wait),
+        (Operation::ZoneReturn, 0.0),
+    ] {
+        let speedup = (small.seconds[&operation] - wait) / (large.seconds[&operation] - wait);
         assert!(speedup >= speedup_min, "{operation:?}: {speedup}");
     }
     for (operation, limit) in SECONDS_OF_0_5.into_iter().filter(|_| IS_FULL_SIZE) {
