@@ -1,7 +1,7 @@
 """Times rebalancing on twelve nodes in three zones, to calibrate the model behind the sizing page.
 
-Six nodes with twelve groups grow to twelve nodes. One node is lost, then the rest of its zone, and then the zone returns. The rate
-limits are 1 MiB/s, so they decide the times, and not the CPU. The time of a repair starts when its nodes count as dead.
+Six nodes with twelve groups grow to twelve nodes. One node is lost, then the rest of its zone, and then the zone returns. The
+rate limits are 1 MiB/s, so they decide the times, and not the CPU. The time of a repair starts when its nodes count as dead.
 `deploy/local/test --lib calibration_scenario -- --nocapture` prints the model's times for the same operations and settings.
 """
 
@@ -30,8 +30,8 @@ OPERATION_MAX_S = 600
 # Each node reports the sizes of its vnodes at this interval.
 SIZE_REPORT_S = 10
 SETTINGS = [
-    "balance.auto=true", "node.threads=1", "cluster.vnodes=256", f"cluster.initial_nodes={NODES // 2}", f"cluster.groups={NODES}",
-    "balance.suspect_after_seconds=5", f"balance.dead_after_seconds={DEAD_AFTER_S}",
+    "balance.auto=true", "node.threads=1", "cluster.vnodes=256", f"cluster.initial_nodes={NODES // 2}",
+    f"cluster.groups={NODES}", "balance.suspect_after_seconds=5", f"balance.dead_after_seconds={DEAD_AFTER_S}",
     f"balance.bytes_per_second={MEBIBYTE}", f"raft.snapshot_bytes_per_second={MEBIBYTE}",
     # A new replica would otherwise catch up from the Raft log, which has no rate limit.
     f"raft.log_bytes_max={MEBIBYTE}", "raft.log_bytes_kept=65536"]
@@ -88,6 +88,10 @@ def members(group: Group) -> set[int]:
     return {replica["node"] for replica in group["replicas"]}
 
 
+def spans_all_zones(group: Group) -> bool:
+    return len({node % ZONES for node in members(group)}) == ZONES
+
+
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     cli.add_settings(parser, "all nodes")
 
@@ -106,7 +110,7 @@ def measure(options: argparse.Namespace, directory: pathlib.Path) -> None:
         cluster.lose("ZoneRepair", set(zone))
         start = time.monotonic()
         cluster.restart(*zone)
-        cluster.measure("ZoneReturn", start, lambda groups: all(len({n % ZONES for n in members(it)}) == ZONES for it in groups))
+        cluster.measure("ZoneReturn", start, lambda groups: all(map(spans_all_zones, groups)))
 
 
 def run(options: argparse.Namespace) -> int:

@@ -69,7 +69,7 @@ impl CopyCosts {
 
 /// Something that only a limited number of copies can use at once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Resource {
+enum CopyResource {
     Cluster,
     Group(GroupId),
     /// A node's slots for the moves that it sends or stores, or for the replicas that it receives.
@@ -82,7 +82,7 @@ enum Resource {
 
 /// The seconds for which the copies of one kind occupy each resource. The busiest resource decides their duration.
 struct Occupancy {
-    seconds: BTreeMap<Resource, f64>,
+    seconds: BTreeMap<CopyResource, f64>,
     /// The bytes per second of one copy.
     rate: f64,
     /// The bytes per second that the copies of one sender share, or 0 for no limit.
@@ -103,14 +103,17 @@ impl Occupancy {
         &mut self,
         bytes: u64,
         sender: Option<NodeId>,
-        resources: impl Iterator<Item = (Resource, usize)>,
+        resources: impl Iterator<Item = (CopyResource, usize)>,
     ) {
         let seconds = STEP_SECONDS + bytes as f64 / self.rate;
         for (resource, slots) in resources {
             *self.seconds.entry(resource).or_default() += seconds / slots.max(1) as f64;
         }
         if let Some(node) = sender.filter(|_| self.rate_limit > 0) {
-            let bandwidth = self.seconds.entry(Resource::Bandwidth(node)).or_default();
+            let bandwidth = self
+                .seconds
+                .entry(CopyResource::Bandwidth(node))
+                .or_default();
             *bandwidth += bytes as f64 / self.rate_limit as f64;
         }
     }
@@ -138,9 +141,9 @@ pub(crate) fn estimate(
         let bytes = costs.bytes(CopyKind::Move, it.from, weights.bytes_of(it.vnodes.iter()));
         let sender = nodes(it.from).next();
         let used = BTreeSet::from_iter(nodes(it.to).chain(sender)).into_iter();
-        let used = used.map(|node| (Resource::Node(node), limits.moves_per_node));
-        let groups = [it.from, it.to].map(|group| (Resource::Group(group), 1));
-        let cluster = [(Resource::Cluster, limits.moves)];
+        let used = used.map(|node| (CopyResource::Node(node), limits.moves_per_node));
+        let groups = [it.from, it.to].map(|group| (CopyResource::Group(group), 1));
+        let cluster = [(CopyResource::Cluster, limits.moves)];
         moves.add(bytes, sender, used.chain(groups).chain(cluster));
         bytes
     };
@@ -150,14 +153,14 @@ pub(crate) fn estimate(
         let bytes = costs.bytes(CopyKind::Replica, it.group, stored);
         let sender = it.to.and(nodes(it.group).next());
         let used = [
-            sender.map(Resource::Sender),
-            it.to.or(it.from).map(Resource::Node),
+            sender.map(CopyResource::Sender),
+            it.to.or(it.from).map(CopyResource::Node),
         ];
         let used = used.into_iter().flatten();
         let used = used.map(|resource| (resource, limits.replica_changes_per_node));
         let shared = [
-            (Resource::Group(it.group), 1),
-            (Resource::Cluster, limits.replica_changes),
+            (CopyResource::Group(it.group), 1),
+            (CopyResource::Cluster, limits.replica_changes),
         ];
         replicas.add(bytes, sender, used.chain(shared));
         bytes

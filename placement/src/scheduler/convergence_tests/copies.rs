@@ -17,7 +17,7 @@ const REPLICA_CHANGE_TIME: Duration = Duration::from_millis(1000);
 const GROUP_START_TIME: Duration = Duration::from_millis(1000);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Change {
+enum GroupTask {
     Move(u64),
     Replicas(GroupId, u64),
     GroupStart(GroupId),
@@ -33,15 +33,15 @@ struct RunningCopy {
 }
 
 #[derive(Default)]
-pub(super) struct Copies {
+pub(super) struct ModelledCopies {
     /// The size of each vnode.
     pub(super) vnode_bytes: Vec<u64>,
     /// The bytes that all nodes have received. A move counts once for each replica of its destination.
     pub(super) received_bytes: u64,
-    running: BTreeMap<Change, RunningCopy>,
+    running: BTreeMap<GroupTask, RunningCopy>,
 }
 
-impl Copies {
+impl ModelledCopies {
     pub(super) fn is_idle(&self) -> bool {
         self.running.is_empty()
     }
@@ -54,11 +54,11 @@ impl Copies {
     /// Starts the catalog's new changes, and drops those that were rolled back.
     pub(super) fn follow(&mut self, catalog: &Catalog) {
         let (pending, earlier) = (catalog.pending(), std::mem::take(&mut self.running));
-        let moves = pending.moves.keys().map(|number| Change::Move(*number));
+        let moves = pending.moves.keys().map(|number| GroupTask::Move(*number));
         let replicas = pending.replicas.iter();
-        let replicas = replicas.map(|(group, it)| Change::Replicas(*group, it.number));
+        let replicas = replicas.map(|(group, it)| GroupTask::Replicas(*group, it.number));
         let starting = catalog.groups().filter(|it| it.state != GroupState::Active);
-        let starts = starting.map(|it| Change::GroupStart(it.id));
+        let starts = starting.map(|it| GroupTask::GroupStart(it.id));
         for change in moves.chain(replicas).chain(starts) {
             let known = earlier.get(&change).copied();
             let copy = known.unwrap_or_else(|| self.start(catalog, change));
@@ -66,23 +66,23 @@ impl Copies {
         }
     }
 
-    fn start(&mut self, catalog: &Catalog, change: Change) -> RunningCopy {
+    fn start(&mut self, catalog: &Catalog, change: GroupTask) -> RunningCopy {
         let pending = catalog.pending();
         let size = |vnode: Vnode| self.vnode_bytes[usize::from(vnode.0)];
         let (source, kind, fixed_time, bytes) = match change {
-            Change::Move(number) => {
+            GroupTask::Move(number) => {
                 let known = &pending.moves[&number];
                 let bytes: u64 = known.vnodes.homes().iter().map(size).sum();
                 self.received_bytes += bytes * catalog.replicas_wanted(known.to) as u64;
                 (known.from, CopyKind::Move, MOVE_TIME, bytes)
             }
-            Change::Replicas(group, _) => {
+            GroupTask::Replicas(group, _) => {
                 let joins = pending.replicas[&group].joins;
                 let bytes = joins.map_or(0, |_| self.group_bytes(catalog, group));
                 self.received_bytes += bytes;
                 (group, CopyKind::Replica, REPLICA_CHANGE_TIME, bytes)
             }
-            Change::GroupStart(group) => (group, CopyKind::Replica, GROUP_START_TIME, 0),
+            GroupTask::GroupStart(group) => (group, CopyKind::Replica, GROUP_START_TIME, 0),
         };
         RunningCopy {
             source,
@@ -124,13 +124,15 @@ impl Copies {
     }
 }
 
-fn complete(catalog: &mut Catalog, change: Change) {
+fn complete(catalog: &mut Catalog, change: GroupTask) {
     let commands = match change {
-        Change::Move(number) => {
+        GroupTask::Move(number) => {
             Vec::from([MoveStep::Flip, MoveStep::End].map(|it| Command::StepMove(number, it)))
         }
-        Change::Replicas(group, number) => vec![Command::EndReplicas(ChangeId { group, number })],
-        Change::GroupStart(group) => vec![Command::ActivateGroup(group)],
+        GroupTask::Replicas(group, number) => {
+            vec![Command::EndReplicas(ChangeId { group, number })]
+        }
+        GroupTask::GroupStart(group) => vec![Command::ActivateGroup(group)],
     };
     for command in commands {
         catalog.apply(command).answer.unwrap();

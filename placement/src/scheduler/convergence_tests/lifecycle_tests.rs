@@ -17,18 +17,18 @@ const IS_FULL_SIZE: bool = cfg!(feature = "full-size-model");
 const RESTART_DOWN: Duration = Duration::from_secs(2);
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// The model's results for 12 nodes at full size with the cluster-wide limits of release 0.5. No operation may take longer.
-const SECONDS_OF_0_5: [(Operation, f64); 7] = [
-    (Operation::Doubling, 2740.0),
-    (Operation::NodeRepair, 552.0),
-    (Operation::ZoneRepair, 1223.0),
-    (Operation::ZoneReturn, 2490.0),
-    (Operation::LeaderBalance, 810.0),
-    (Operation::Drain, 1722.0),
-    (Operation::GroupRemoval, 7669.0),
+const SECONDS_OF_0_5: [(LifecycleStep, f64); 7] = [
+    (LifecycleStep::Doubling, 2740.0),
+    (LifecycleStep::NodeRepair, 552.0),
+    (LifecycleStep::ZoneRepair, 1223.0),
+    (LifecycleStep::ZoneReturn, 2490.0),
+    (LifecycleStep::LeaderBalance, 810.0),
+    (LifecycleStep::Drain, 1722.0),
+    (LifecycleStep::GroupRemoval, 7669.0),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Operation {
+enum LifecycleStep {
     Doubling,
     NodeRepair,
     ZoneRepair,
@@ -43,7 +43,7 @@ struct Lifecycle {
     cluster: TimedCluster,
     scenario: Scenario,
     nodes: u32,
-    seconds: BTreeMap<Operation, f64>,
+    seconds: BTreeMap<LifecycleStep, f64>,
     /// The bytes that growth has copied, relative to those that the new nodes store in the end.
     growth_overhead: f64,
 }
@@ -60,7 +60,7 @@ impl Lifecycle {
         };
         it.cluster.settle_leaders();
         it.cluster.join(nodes / 2 + 1..=nodes);
-        it.measure(Operation::Doubling, |catalog| {
+        it.measure(LifecycleStep::Doubling, |catalog| {
             let owners = BTreeSet::from_iter(catalog.owners());
             owners.len() == 2 * nodes as usize && catalog.pending().planned.is_empty()
         });
@@ -77,7 +77,7 @@ impl Lifecycle {
         it
     }
 
-    fn measure(&mut self, operation: Operation, is_done: impl Fn(&Catalog) -> bool) {
+    fn measure(&mut self, operation: LifecycleStep, is_done: impl Fn(&Catalog) -> bool) {
         let start = self.cluster.model.now;
         self.measure_from(start, operation, is_done);
     }
@@ -85,7 +85,7 @@ impl Lifecycle {
     fn measure_from(
         &mut self,
         start: Duration,
-        operation: Operation,
+        operation: LifecycleStep,
         is_done: impl Fn(&Catalog) -> bool,
     ) {
         self.cluster.copies.received_bytes = 0;
@@ -100,7 +100,7 @@ impl Lifecycle {
     }
 
     /// Measures from the time at which the nodes count as dead.
-    fn lose(&mut self, operation: Operation, nodes: &[NodeId]) {
+    fn lose(&mut self, operation: LifecycleStep, nodes: &[NodeId]) {
         self.cluster.stop(nodes);
         self.cluster.run_for(self.scenario.liveness.dead_after);
         self.cluster.interrupt();
@@ -113,10 +113,10 @@ impl Lifecycle {
     /// Loses a node, and then the rest of its zone. The whole zone returns.
     fn lose_and_restore_zone(&mut self) {
         let zone = Vec::from_iter((ZONES..=self.nodes).step_by(ZONES as usize).map(NodeId));
-        self.lose(Operation::NodeRepair, &zone[1..2]);
-        self.lose(Operation::ZoneRepair, &zone);
+        self.lose(LifecycleStep::NodeRepair, &zone[1..2]);
+        self.lose(LifecycleStep::ZoneRepair, &zone);
         self.cluster.start();
-        self.measure(Operation::ZoneReturn, is_spread_over_zones);
+        self.measure(LifecycleStep::ZoneReturn, is_spread_over_zones);
     }
 
     fn restart_each_node(&mut self) {
@@ -128,7 +128,7 @@ impl Lifecycle {
             self.cluster.start();
         }
         let seconds = self.cluster.settle_leaders().as_secs_f64();
-        self.seconds.insert(Operation::LeaderBalance, seconds);
+        self.seconds.insert(LifecycleStep::LeaderBalance, seconds);
         let leaders = &self.cluster.model.leaders;
         let led = |node| leaders.values().filter(|it| it.0 == node).count();
         // In a large cluster, the oracle is the whole share of its node.
@@ -147,8 +147,10 @@ impl Lifecycle {
             self.cluster
                 .apply(Command::ChangeNode(node, NodeChange::DrainAndRemove));
         }
-        self.measure(Operation::Drain, |it| it.nodes().count() == half as usize);
-        self.measure_from(self.cluster.changed_at, Operation::GroupRemoval, |it| {
+        self.measure(LifecycleStep::Drain, |it| {
+            it.nodes().count() == half as usize
+        });
+        self.measure_from(self.cluster.changed_at, LifecycleStep::GroupRemoval, |it| {
             it.groups().count() == 2 * half as usize
         });
         assert!(is_spread_over_zones(&self.cluster.model.catalog));
@@ -211,8 +213,8 @@ fn rebalancing_gets_faster_with_more_nodes() {
     // The wait for further new nodes is the same at every size, like the wait before a repair.
     let join_wait = Policy::AddGroups.rules().delay.as_secs_f64();
     for (operation, wait) in [
-        (Operation::Doubling, join_wait),
-        (Operation::ZoneReturn, 0.0),
+        (LifecycleStep::Doubling, join_wait),
+        (LifecycleStep::ZoneReturn, 0.0),
     ] {
         let speedup = (small.seconds[&operation] - wait) / (large.seconds[&operation] - wait);
         assert!(speedup >= speedup_min, "{operation:?}: {speedup}");
@@ -222,7 +224,7 @@ fn rebalancing_gets_faster_with_more_nodes() {
     }
     for it in [small, large] {
         assert!(it.growth_overhead <= 1.3);
-        assert!(it.seconds[&Operation::LeaderBalance] <= 120.0);
+        assert!(it.seconds[&LifecycleStep::LeaderBalance] <= 120.0);
     }
 }
 

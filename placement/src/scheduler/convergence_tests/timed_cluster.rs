@@ -7,7 +7,7 @@ use std::time::Duration;
 use caucus_api::placement::{Load, VnodeLoad};
 use caucus_ring::{ClusterId, FormatLevel, NodeId, Replica, ReplicaId, ReplicaRole, Ring, Roles};
 
-use super::copies::{Copies, retire_groups};
+use super::copies::{ModelledCopies, retire_groups};
 use super::modelled_cluster::ModelledCluster;
 use crate::catalog::{Catalog, ClusterSettings, Command, InitCluster, RegisterNode, StorageUuid};
 use crate::liveness;
@@ -115,7 +115,7 @@ fn registration(id: u32) -> Command {
 
 pub(super) struct TimedCluster {
     pub(super) model: ModelledCluster,
-    pub(super) copies: Copies,
+    pub(super) copies: ModelledCopies,
     /// The time of the last change of the catalog.
     pub(super) changed_at: Duration,
     liveness: liveness::Options,
@@ -134,7 +134,7 @@ impl TimedCluster {
     /// Returns a cluster whose groups have balanced the load.
     pub(super) fn new(scenario: Scenario, nodes: u32) -> TimedCluster {
         let mut model = ModelledCluster::of(zoned_catalog(scenario.vnodes, nodes, 3));
-        let (load, mut copies) = (scenario.load(), Copies::default());
+        let (load, mut copies) = (scenario.load(), ModelledCopies::default());
         copies.vnode_bytes = load.vnodes.iter().map(|it| it.bytes).collect();
         // The load is steady, so one report describes it for the whole run.
         model.tracker.take(NodeId(1), &load, model.now);
