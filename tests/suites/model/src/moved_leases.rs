@@ -1,6 +1,7 @@
-//! Model O: a lease ends while its key moves between two groups. The lease's home is a third group. A move first
-//! registers the target group at the home. The revocation queries the registered groups in any order, and repeats the
-//! round if a group lost a vnode in the meantime.
+//! Model O: a lease ends while its key moves between two groups. The lease's home is one of them or a third
+//! group. A move first registers the target group at the home. The revocation queries the home and the registered groups
+//! in any order, and repeats the round if a group lost a vnode in the meantime. The target group ignores its copy of the
+//! key, which can be outdated for as long as the move lasts.
 //!
 //! Model M covers attaching keys and deposed leaders, and model N covers the move protocol.
 
@@ -27,6 +28,12 @@ pub(crate) struct MovedLeases {
     begin_refuses: bool,
     /// Whether all groups are queried again if one of them lost a vnode.
     queries_again: bool,
+    /// The group of the move that is also the lease's home, as a bit set. That group needs no registration.
+    home: u8,
+    /// Whether the target group reports its copy of the key before Take.
+    counts_arriving: bool,
+    /// Whether the source group reports the key while its vnode is frozen.
+    counts_frozen: bool,
 }
 
 const CORRECT: MovedLeases = MovedLeases {
@@ -38,6 +45,9 @@ const CORRECT: MovedLeases = MovedLeases {
     registers_last: true,
     begin_refuses: true,
     queries_again: true,
+    home: 0,
+    counts_arriving: false,
+    counts_frozen: true,
 };
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -92,6 +102,10 @@ pub(crate) struct State {
     known: u8,
     /// The copy of the key that the source group has not deleted yet.
     copy: u8,
+    /// The copy of the key in the target group, before Take.
+    arriving: u8,
+    /// Whether the target group's copy of a deleted key has made the revocation wait for the move.
+    awaits_move: bool,
     left: [u8; 2],
     attaches: u8,
 }
@@ -103,6 +117,7 @@ pub(crate) enum Action {
     Overwrite,
     BeginMove { to: u8 },
     Register { group: u8, grant: u8 },
+    CopyKey,
     Freeze,
     Unfreeze,
     Take { group: u8 },
@@ -145,16 +160,22 @@ impl MovedLeases {
             }
             KeyMovePhase::Idle => {}
             KeyMovePhase::Copies => {
+                if s.arriving != s.key {
+                    let arriving = s.key;
+                    out.push((Action::CopyKey, State { arriving, ..*s }));
+                }
                 n.phase = KeyMovePhase::Frozen;
                 out.push((Action::Freeze, n));
             }
             KeyMovePhase::Frozen => {
                 n.phase = KeyMovePhase::Idle;
+                n.arriving = 0;
                 out.push((Action::Unfreeze, n));
                 let is_known = match self.names_grant {
                     true => s.known >> s.key & 1 == 1,
                     false => s.known != 0,
                 };
+                let is_known = is_known || self.home >> to & 1 == 1;
                 if s.key == 0 || is_known || !self.registers || !self.registers_last {
                     n.phase = KeyMovePhase::Taken;
                     n.copy = s.key;
@@ -192,7 +213,7 @@ impl MovedLeases {
         match s.life {
             Life::Live => {
                 n.life = Life::Begun;
-                n.revocation.groups = s.registered;
+                n.revocation.groups = s.registered | self.home;
                 out.push((Action::Begin, n));
             }
             Life::Ended if self.again && s.grant == 1 => {
@@ -214,12 +235,15 @@ impl MovedLeases {
         for group in
             (0..2).filter(|group| (revocation.groups & !revocation.queried) >> group & 1 == 1)
         {
-            let key = match s.owner == group {
-                true => s.key,
-                false => s.copy,
+            let key = match (s.owner == group, s.phase) {
+                (true, KeyMovePhase::Frozen) if !self.counts_frozen => 0,
+                (true, _) => s.key,
+                (false, KeyMovePhase::Copies) if self.counts_arriving => s.arriving,
+                (false, _) => s.copy,
             };
             let mut n = *s;
             let found = key == s.grant;
+            n.awaits_move |= found && s.key != s.grant && s.phase == KeyMovePhase::Copies;
             n.revocation.queried |= 1 << group;
             n.revocation.found |= found;
             n.revocation.left[usize::from(group)] = s.left[usize::from(group)];
@@ -268,6 +292,9 @@ impl TransitionSystem for MovedLeases {
     }
 
     fn violation(&self, s: &State) -> Option<&'static str> {
+        if s.awaits_move {
+            return Some("a copy delays the end of a lease");
+        }
         let is_over = s.key < s.grant || s.life == Life::Ended;
         (s.key > 0 && is_over).then_some("a key outlives its lease")
     }
@@ -280,9 +307,14 @@ impl TransitionSystem for MovedLeases {
 /// Returns the cases of model O.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let outlives = "a key outlives its lease";
+    let delays = "a copy delays the end of a lease";
     cases! {
         "O correct: a key moves there and back while its lease ends": Holds, CORRECT;
         "O correct: three moves": Holds, CORRECT, moves = 3;
+        "O correct: the key leaves the home and returns": Holds, CORRECT, home = 1;
+        "O correct: the key enters the home and leaves": Holds, CORRECT, home = 2;
+        "O wrong: the target group counts its copy": Fails(delays), CORRECT, counts_arriving = true;
+        "O wrong: the source group omits a frozen key": Fails(outlives), CORRECT, counts_frozen = false;
         "O wrong: the target group is not registered": Fails(outlives), CORRECT, registers = false;
         "O wrong: registered by lease id alone": Fails(outlives), CORRECT, names_grant = false;
         "O wrong: no registration after the freeze": Fails(outlives), CORRECT, registers_last = false;
