@@ -29,8 +29,8 @@ use crate::router::unexpected_reply;
 use crate::state::AttachRevisions;
 use crate::{Completion, Error, Outcome, Reason, Router};
 
-/// The maximum number of times that a write is retried after reopening its leases.
-pub(crate) const OPENINGS_MAX: usize = 4;
+/// The number of times that a write reopens its leases without a backoff.
+const IMMEDIATE_REOPENINGS_MAX: usize = 3;
 /// The maximum number of concurrent openings of one transaction. Further openings run in sequence.
 const CONCURRENT_OPENINGS_MAX: usize = 16;
 
@@ -41,6 +41,13 @@ pub(crate) struct Openings {
     pub(crate) leases: BTreeSet<u64>,
     /// The leases that do not exist.
     pub(crate) missing: BTreeSet<u64>,
+}
+
+/// The retries of a write whose group has rejected the openings of its leases.
+#[derive(Default)]
+pub(crate) struct Reopenings {
+    count: usize,
+    retry: Option<Box<Retry>>,
 }
 
 impl Router {
@@ -155,9 +162,25 @@ impl Router {
         Ok(missing)
     }
 
-    /// Evicts cached openings that turned out to be stale.
-    pub(crate) fn forget_opened(&self, leases: &BTreeSet<u64>) {
+    /// Evicts the cached openings that a group has rejected. Repeated rejections mean that the map lags behind a move, so
+    /// the write then backs off until its deadline. They never prove that a lease is missing.
+    pub(crate) async fn prepare_reopening(
+        &self,
+        leases: &BTreeSet<u64>,
+        reopenings: &mut Reopenings,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         self.shared.opened.forget(leases);
+        reopenings.count += 1;
+        if reopenings.count <= IMMEDIATE_REOPENINGS_MAX {
+            return Ok(());
+        }
+        let seed = leases.first().copied().unwrap_or(0);
+        let retry = reopenings
+            .retry
+            .get_or_insert_with(|| Box::new(Retry::new(true, seed)));
+        let stale = RequestError::Stale { is_unknown: false };
+        self.pause_for_map(stale, retry, deadline).await
     }
 
     /// Opens a lease in a group. The steps outlive a cancellation, so that only a crash leaves a record to the group's sweep.

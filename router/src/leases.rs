@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use caucus_api::limits::LEASE_TTL_S_MAX;
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{CheckedLease, LeaseCall, LeaseIds, LeaseNow, LeaseStep};
+use caucus_api::shard::{CheckedLease, LeaseCall, LeaseIds, LeaseNow, LeaseStep, NoOpMode};
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, ReplyBody, RequestBody};
 use caucus_ring::{ClusterMap, FormatLevel, GroupId, Revision, Vnode};
@@ -24,7 +24,7 @@ use crate::lease_attach::home;
 use crate::outage::GroupOutage;
 use crate::retry::Retry;
 use crate::route::RoutingTable;
-use crate::router::unexpected_reply;
+use crate::router::{IDS_MAX, unexpected_reply};
 use crate::{IdempotencyKey, Outcome, Router, Transacted};
 
 /// The maximum number of ids that one grant generates to find an available home group.
@@ -275,6 +275,7 @@ impl Router {
     }
 
     /// Revokes a lease, and returns the revision of its keys' deletion. When this returns, none of them is visible.
+    /// If the router had to repeat the request after the deletion, the revision is a later one.
     pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<Revision, LeaseError> {
         self.revoke_checked(id, None, deadline).await
     }
@@ -286,14 +287,29 @@ impl Router {
         grant: Option<Revision>,
         deadline: Instant,
     ) -> Result<Revision, LeaseError> {
-        let is_supported = self
-            .map()
-            .is_some_and(|map| map.pending().supports(FormatLevel::Release0_5));
-        let call = match grant.filter(|_| is_supported) {
-            Some(Revision(grant)) => Call::RevokeChecked(CheckedLease { id, grant }),
-            None => Call::Revoke(id),
+        let supports = |level| self.map().is_some_and(|map| map.pending().supports(level));
+        let grant = grant.filter(|_| supports(FormatLevel::Release0_5));
+        let mut ids = 1;
+        let reply = loop {
+            let ticket = supports(FormatLevel::Release0_6).then(|| self.begin(1));
+            let lease = CheckedLease {
+                id,
+                grant: grant.map(|grant| grant.0),
+                request: ticket.as_ref().map(|ticket| ticket.id(0)),
+            };
+            let call = match lease.grant.is_some() || lease.request.is_some() {
+                true => Call::RevokeChecked(lease),
+                false => Call::Revoke(id),
+            };
+            let result = self.call_home(id, call, deadline).await;
+            // A long-idle router has a stale stamp, and the rejection carried a newer revision.
+            let is_stale = result.as_ref().is_err_and(crate::Error::is_stale_id);
+            if !is_stale || ids == IDS_MAX || !ticket.is_some_and(|ticket| self.newer(&ticket)) {
+                break result?.1;
+            }
+            ids += 1;
         };
-        match self.call_home(id, call, deadline).await?.1 {
+        match reply {
             // A leader of an earlier release reports only its highest revision.
             Some(ReplyBody::Outcome(outcome)) if outcome.revision == 0 => Ok(self.highest()),
             Some(ReplyBody::Outcome(outcome)) => Ok(Revision(outcome.revision)),
@@ -310,9 +326,15 @@ impl Router {
         deadline: Instant,
     ) -> Result<(GroupId, Option<ReplyBody>), crate::Error> {
         let is_write = matches!(call, Call::Revoke(_) | Call::RevokeChecked(_));
+        // The home skips the duplicate check for a missing lease until an attempt may have been executed.
+        let no_op_mode = match &call {
+            Call::RevokeChecked(lease) if lease.request.is_some() => NoOpMode::Skip,
+            _ => NoOpMode::Execute,
+        };
         let body = RequestBody::Lease(LeaseCall { call: Some(call) });
-        // A revocation may wait for locks, and a second attempt would report the lease as missing.
-        let mut retry = Retry::new(is_write, id).with_queueing(is_write);
+        // A revocation may wait for locks, and a second attempt would only wait for the first.
+        let retry = Retry::new(is_write, id).with_queueing(is_write);
+        let mut retry = retry.with_no_op_mode(no_op_mode);
         loop {
             let table = self.serving_table(deadline).await?;
             let group = home(&table, id);

@@ -21,10 +21,13 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::attempt::{RequestError, RouteTarget};
-use crate::lease_attach::{OPENINGS_MAX, is_lease_missing, is_not_open};
+use crate::lease_attach::{Reopenings, is_lease_missing, is_not_open};
 use crate::retry::Retry;
 use crate::router::{IDS_MAX, unexpected_reply};
 use crate::{Error, IdempotencyKey, Outcome, Reason, Router};
+
+/// The maximum number of executions of a transaction that each find a different set of its leases missing.
+const MISSES_MAX: usize = 4;
 
 /// The result of a transaction.
 #[derive(Debug, Clone, PartialEq)]
@@ -134,8 +137,8 @@ impl Router {
         no_op_mode: NoOpMode,
         deadline: Instant,
     ) -> Result<Transacted, Error> {
-        let mut missed = None;
-        for _ in 0..OPENINGS_MAX {
+        let (mut missed, mut misses, mut reopenings) = (None, 0, Reopenings::default());
+        while misses < MISSES_MAX {
             let found = self.open_for_txn(&mut txn, deadline).await?;
             let transacted = loop {
                 match self.txn_once(&mut txn, name, no_op_mode, deadline).await {
@@ -144,7 +147,8 @@ impl Router {
                 }
             };
             if is_not_open(&transacted.done) {
-                self.forget_opened(&found.leases);
+                let paused = self.prepare_reopening(&found.leases, &mut reopenings, deadline);
+                paused.boxed().await?;
             } else if is_lease_missing(&transacted.done)
                 && !found.missing.is_empty()
                 && has_branches(&txn)
@@ -152,7 +156,7 @@ impl Router {
             {
                 // The lease may have been granted between the two steps. It is an error only if it is still missing on
                 // the next try. A transaction without branches would also have failed at the time of the first step.
-                missed = Some(found.missing);
+                (missed, misses) = (Some(found.missing), misses + 1);
             } else {
                 return Ok(transacted);
             }

@@ -9,7 +9,7 @@ use caucus_ring::Revision;
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::lease_attach::{OPENINGS_MAX, is_not_open};
+use crate::lease_attach::{Reopenings, is_not_open};
 use crate::retry::Retry;
 use crate::router::{IDS_MAX, unexpected_reply};
 use crate::{Error, IdempotencyKey, Outcome, Router};
@@ -34,7 +34,7 @@ impl Router {
         mut name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Written, Error> {
-        let mut openings = 0;
+        let mut reopenings = Reopenings::default();
         loop {
             let mut leases = BTreeSet::new();
             if let Some(WriteAction::Put(put)) = &mut write.action
@@ -53,9 +53,8 @@ impl Router {
                 }
             };
             match &reply.body {
-                Some(ReplyBody::Txn(done)) if is_not_open(done) && openings < OPENINGS_MAX => {
-                    openings += 1;
-                    self.forget_opened(&leases);
+                Some(ReplyBody::Txn(done)) if is_not_open(done) => {
+                    Box::pin(self.prepare_reopening(&leases, &mut reopenings, deadline)).await?;
                 }
                 _ => return written(reply),
             }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{
-    Attached, AttachedKey, AttachedTo, Lease, LeaseCall, LeaseNow, Leases, Outcome,
+    Attached, AttachedKey, AttachedTo, CheckedLease, LeaseCall, LeaseNow, Leases, NoOpMode,
 };
 use caucus_api::{Failure, LeaseStepKind, ReplyBody, limits};
 use caucus_metrics::overload::{RequestQueue, ShedCause};
@@ -20,7 +21,6 @@ use super::expiry::KeepAliveResult;
 use super::{Lessor, all, is_served, over, step};
 use crate::caller::Caller;
 use crate::failure::{engine_failure, following};
-use crate::txn::unknown;
 
 /// The maximum number of leases per request.
 const IDS_MAX: usize = 10_000;
@@ -30,6 +30,7 @@ impl Lessor {
     pub(crate) fn take(
         self: &Arc<Self>,
         request: LeaseCall,
+        no_op_mode: NoOpMode,
         rules_version: u64,
         deadline: Instant,
         caller: Caller,
@@ -52,7 +53,7 @@ impl Lessor {
         let this = self.clone();
         tokio::spawn(async move {
             let _permit = permit;
-            let answer = this.answer(call, rules_version, arrived, deadline);
+            let answer = this.answer(call, no_op_mode, rules_version, arrived, deadline);
             let answered = timeout_at(deadline, answer).await;
             let late = Err(Failure::Deadline { unknown: true });
             let body = match answered.unwrap_or(late) {
@@ -92,6 +93,7 @@ impl Lessor {
     async fn answer(
         self: &Arc<Self>,
         call: Call,
+        no_op_mode: NoOpMode,
         rules_version: u64,
         arrived: Instant,
         deadline: Instant,
@@ -123,9 +125,15 @@ impl Lessor {
                 (reply_of(shown), named.ids.len())
             }
             Call::List(_) => return self.list(term).map(ReplyBody::Leases),
-            Call::Revoke(id) => (self.revoke(term, *id, None, deadline).await?, 1),
-            Call::RevokeChecked(it) => {
-                (self.revoke(term, it.id, Some(it.grant), deadline).await?, 1)
+            Call::Revoke(id) => {
+                let lease = CheckedLease {
+                    id: *id,
+                    ..CheckedLease::default()
+                };
+                (self.revoke(term, lease, no_op_mode, deadline).await?, 1)
+            }
+            Call::RevokeChecked(lease) => {
+                (self.revoke(term, *lease, no_op_mode, deadline).await?, 1)
             }
             Call::Attached(request) => {
                 return self.committed_keys(request).await.map(ReplyBody::Attached);
@@ -237,50 +245,6 @@ impl Lessor {
         shown.ok_or_else(over)
     }
 
-    /// Revokes a lease. Replies with an empty list if the lease does not exist, or if an interrupted revocation has already
-    /// deleted its keys.
-    async fn revoke(
-        self: &Arc<Self>,
-        term: u64,
-        id: u64,
-        checked_grant: Option<u64>,
-        deadline: Instant,
-    ) -> Result<ReplyBody, Failure> {
-        let mut settled = self.settled.subscribe();
-        let grant = loop {
-            settled.borrow_and_update();
-            match self
-                .with(term, |expiry| expiry.claim(id))
-                .ok_or_else(over)?
-            {
-                None => return Ok(ReplyBody::Leases(Leases::default())),
-                Some(Some(grant)) => break grant,
-                Some(None) => _ = settled.changed().await,
-            }
-        };
-        if checked_grant.is_some_and(|checked| checked != grant) {
-            self.with(term, |expiry| expiry.release(id, grant));
-            self.settle();
-            return Ok(ReplyBody::Leases(Leases::default()));
-        }
-        let this = self.clone();
-        let ending = tokio::spawn(async move {
-            let ended = this.end(term, &[(id, grant)], true, deadline).await;
-            this.with(term, |expiry| expiry.release(id, grant));
-            this.settle();
-            ended.map_err(|failure| revocation_failure(failure, this.lease(id, grant).as_ref()))
-        });
-        let deletion = ending.await.unwrap_or_else(|_| Err(over()))?;
-        self.replica.meters.leases_revoked.increment(1);
-        Ok(match deletion {
-            Some(revision) => ReplyBody::Outcome(Outcome {
-                revision,
-                ..Outcome::default()
-            }),
-            None => ReplyBody::Leases(Leases::default()),
-        })
-    }
-
     /// Reads a page of a lease's keys. The read waits for the already prepared transactions that attach a key or write a
     /// listed one, because their clients may have seen them commit.
     async fn committed_keys(&self, request: &AttachedTo) -> Result<Attached, Failure> {
@@ -315,20 +279,23 @@ impl Lessor {
         let (reader, storage) = (snapshot.as_ref(), view.storage);
         // Read from the same snapshot as the keys: vnodes that had left by then are already in another group.
         let left = last_left(reader, storage).map_err(engine_failure)?;
-        let (found, more) = leases::attached(reader, storage, request.id, &request.start, limit)
-            .map_err(engine_failure)?;
         let scope = &view.scope;
         let routing = scope.routing.as_ref().ok_or(Failure::Moved { epoch: 0 })?;
-        let mut keys = Vec::with_capacity(found.len());
-        for key in found {
-            let vnode = routing.vnode(&key);
-            let record = versions::find(reader, storage, vnode, &key, ReadAt::Now);
-            let record = record.map_err(engine_failure)?;
-            keys.push(AttachedKey {
-                key,
-                lease_grant: record.map_or(0, |stored| stored.record.lease_grant),
-            });
-        }
+        let select = |key: &[u8]| {
+            // A promotion queries each group only once, so it needs the copies of a move too.
+            if !view.holds(key) && !view.is_following {
+                return Ok(None);
+            }
+            let stored = versions::find(reader, storage, routing.vnode(key), key, ReadAt::Now)?;
+            let attached = stored.filter(|stored| stored.record.lease == request.id);
+            Ok(attached.map(|stored| AttachedKey {
+                key: Bytes::copy_from_slice(key),
+                lease_grant: stored.record.lease_grant,
+            }))
+        };
+        let from = (request.id, &request.start[..]);
+        let page = leases::select_attached(reader, storage, from, limit, select);
+        let (keys, more) = page.map_err(engine_failure)?;
         Ok(Attached { keys, more, left })
     }
 }
@@ -338,28 +305,4 @@ fn reply_of(leases: Vec<LeaseNow>) -> ReplyBody {
         leases,
         homes: None,
     })
-}
-
-/// Converts the failure of one step of a revocation. It stays definite only if the lease is still intact.
-fn revocation_failure(failure: Failure, lease: Option<&Lease>) -> Failure {
-    match lease.is_some_and(|lease| !lease.ends) {
-        true => failure,
-        false => unknown(failure),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_revocation_that_fails_after_begin_has_an_unknown_outcome() {
-        let ending = Lease {
-            ends: true,
-            ..Lease::default()
-        };
-        assert_eq!(revocation_failure(over(), Some(&Lease::default())), over());
-        assert!(revocation_failure(over(), Some(&ending)).is_unknown());
-        assert!(revocation_failure(over(), None).is_unknown());
-    }
 }

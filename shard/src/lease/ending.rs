@@ -19,7 +19,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{AttachedTo, Lease, LeaseCall, Operation, Remove, Span, TxnDone};
+use caucus_api::shard::{
+    AttachedTo, Lease, LeaseCall, Operation, Remove, RequestId, Span, TxnDone,
+};
 use caucus_api::{Failure, LeaseStepKind, ProblemKind, ReplyBody, RequestBody, TxnOp};
 use caucus_planted as planted;
 use caucus_state::leases;
@@ -35,6 +37,14 @@ const KEYS_MAX: usize = 1000;
 /// A lease to end: its id and its grant revision.
 pub(super) type LeaseToEnd = (u64, u64);
 
+/// The reason why leases end.
+#[derive(Clone, Copy)]
+pub(super) enum EndCause {
+    Expiry,
+    /// A client revokes a single lease. From format level 14, the request has an ID.
+    Revocation(Option<RequestId>),
+}
+
 /// The revisions of the steps that follow BEGIN.
 #[derive(Default)]
 struct LaterSteps {
@@ -48,24 +58,29 @@ impl Lessor {
     /// Ends leases, skipping those that are gone. Safe to restart at any step. If the batch has more keys than one
     /// transaction can remove, some leases remain afterwards.
     ///
-    /// For a single lease, returns the revision that deleted its last keys, or that removed a lease without keys. `None`
-    /// means that an earlier attempt had begun to end the lease, and has left no keys. A revocation therefore sets
-    /// `awaits_copies`, so that a move does not interrupt it.
+    /// For a single lease, returns the revision that deleted its last keys, or that removed a lease without keys. If an
+    /// earlier attempt of the same request has deleted them, the revision is a later one. `None` means that the lease is
+    /// gone, or that a revocation without a request ID has found it ending and without keys.
     pub(super) async fn end(
         &self,
         term: u64,
         leases: &[LeaseToEnd],
-        awaits_copies: bool,
+        cause: EndCause,
         deadline: Instant,
     ) -> Result<Option<u64>, Failure> {
         let (mut by_steps, mut first_step) = (false, None::<u64>);
+        let (mut request, awaits_copies) = match cause {
+            EndCause::Expiry => (None, false),
+            EndCause::Revocation(request) => (request, true),
+        };
         loop {
             let (mut first, mut begun) = (Vec::new(), Vec::new());
             for &(id, grant) in leases {
                 let Some(lease) = self.lease(id, grant) else {
                     continue;
                 };
-                match lease.ends {
+                // A request repeats BEGIN, which records its ID.
+                match lease.ends && request.is_none() {
                     true => begun.push((id, lease)),
                     false => first.extend(self.first(id, &lease, first.len(), by_steps)?),
                 }
@@ -80,10 +95,21 @@ impl Lessor {
             if planted::fails(planted::LEASE_ENDING) {
                 return Err(over());
             }
-            let done = self.txns.run_local_txn(all(first), term, deadline).await?;
+            let (txns, first, (id, grant)) = (&self.txns, all(first), leases[0]);
+            let done = match request {
+                Some(request) => {
+                    txns.run_lease_request(first, (id, request), term, deadline)
+                        .await?
+                }
+                None => txns.run_local_txn(first, term, deadline).await?,
+            };
             planted::at(planted::LEASE_ENDED);
             match done.problem.map(|problem| problem.kind()) {
-                None => first_step = Some(done.revision),
+                // An earlier attempt has revoked a previous lease with the same ID.
+                None if request.is_some() && done.forgotten && done.revision < grant => {
+                    return Ok(Some(self.revision_after(done.revision)));
+                }
+                None => (first_step, request) = (Some(done.revision), None),
                 // A key was attached concurrently, or the transaction is too large. Neither prevents BEGIN.
                 Some(
                     ProblemKind::LeaseHasKeys
@@ -93,6 +119,11 @@ impl Lessor {
                 Some(_) => did(&done)?,
             }
         }
+    }
+
+    /// Returns a revision at or above all steps of a completed revocation, given the revision of its first step.
+    pub(super) fn revision_after(&self, first_step: u64) -> u64 {
+        first_step.max(self.replica.published.view().highest)
     }
 
     pub(super) fn lease(&self, id: u64, grant: u64) -> Option<Lease> {
@@ -112,9 +143,11 @@ impl Lessor {
         let view = self.replica.published.view();
         let (engine, storage) = (&view.engine, view.storage);
         let room = KEYS_MAX.saturating_sub(others);
-        let attached = engine.read(|reader| leases::attached(reader, storage, id, b"", room));
+        let held = |key: &[u8]| Ok(view.holds(key).then(|| Bytes::copy_from_slice(key)));
+        let attached =
+            engine.read(|reader| leases::select_attached(reader, storage, (id, b""), room, held));
         let (keys, more) = attached.map_err(engine_failure)?;
-        if by_steps || more || !lease.groups.is_empty() {
+        if by_steps || more || lease.ends || !lease.groups.is_empty() {
             return Ok(vec![step(LeaseStepKind::Begin, id, lease.grant)]);
         }
         let removes = keys.into_iter().map(|key| remove(key, id, lease.grant));
@@ -162,8 +195,9 @@ impl Lessor {
         Ok(steps)
     }
 
-    /// Logs END and returns its revision. The group rejects END while it stores a move's copy of an attached key, even if
-    /// the key's owner has deleted the key. With `awaits_copies`, the step is repeated for up to [`STEP_WAIT`].
+    /// Logs END and returns its revision. The group rejects END while it stores a frozen key that the key's new owner has
+    /// deleted, and below format level 14 while it stores any copy of an attached key. With `awaits_copies`, the step is
+    /// repeated for up to [`STEP_WAIT`].
     async fn log_end(
         &self,
         term: u64,
@@ -269,7 +303,7 @@ impl Lessor {
     }
 }
 
-/// Returns each key once. Both groups of a move list its keys, which must not count twice towards [`KEYS_MAX`].
+/// Returns each key once. Just after Take, both groups of a move list its keys, which must not count twice towards [`KEYS_MAX`].
 fn distinct(by_group: Vec<Vec<Bytes>>) -> impl Iterator<Item = Bytes> {
     let (keys, mut seen) = (by_group.into_iter().flatten(), BTreeSet::new());
     keys.filter(move |key| seen.insert(key.clone()))

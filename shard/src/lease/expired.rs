@@ -16,7 +16,7 @@ use caucus_metrics::BackgroundTask;
 use caucus_sync::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::ending::LeaseToEnd;
+use super::ending::{EndCause, LeaseToEnd};
 use super::{Lessor, RETRY_DELAY, STEP_WAIT, all};
 
 /// The maximum number of leases per batch: large enough to amortize an entry, and small enough not to delay other
@@ -80,7 +80,7 @@ impl Lessor {
                 return;
             }
             let deadline = Instant::now() + BATCH_TIMEOUT;
-            if let Err(failure) = self.end(term, &some, false, deadline).await {
+            if let Err(failure) = self.end(term, &some, EndCause::Expiry, deadline).await {
                 let group = self.replica.group.id();
                 BackgroundTask::LeaseExpiry.retries(format_args!("group {group}: {failure}"));
             }
@@ -106,7 +106,8 @@ impl Lessor {
                 Err(_) => return,
             };
             let leases = [lease];
-            let mut ending = pin!(self.end(term, &leases, false, Instant::now() + limit));
+            let mut ending =
+                pin!(self.end(term, &leases, EndCause::Expiry, Instant::now() + limit));
             let early = timeout(BATCH_TIMEOUT, &mut ending).await;
             // A slow attempt keeps its locks and its places. It frees the permit, so that it does not block other
             // leases. If an outage is the cause, the probes hold back further attempts.

@@ -22,6 +22,7 @@ mod expired;
 mod expiry;
 mod orphans;
 mod outages;
+mod revocation;
 
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;

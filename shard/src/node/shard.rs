@@ -506,7 +506,7 @@ impl Shard {
             Some(RequestBody::Latch(call)) => latches::serve(&self.inner.latches, call, caller),
             Some(RequestBody::Lease(call)) => {
                 let lessor = &handle.lessor;
-                lessor.take(call, request.rules_version, deadline, caller);
+                lessor.take(call, no_op_mode, request.rules_version, deadline, caller);
             }
             Some(ref body) if requests::needs_no_quorum(body) => {
                 handle.unconfirmed(request, deadline, caller);

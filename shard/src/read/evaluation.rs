@@ -59,6 +59,7 @@ fn evaluate_on(
         unix_ms: None,
         clears_content_type: false,
         leases: None,
+        ownership: None,
     };
     if request.guess {
         return unconfirmed::guess(tree, request, store);

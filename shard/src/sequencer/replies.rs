@@ -157,7 +157,8 @@ fn is_settle(job: &WriteJob) -> bool {
 
 /// Responds to a transaction that an earlier attempt executed.
 fn replay(job: WriteJob, mut stored: TxnDone, txns: &TxnCoordinator) {
-    if !is_settle(&job) {
+    // A write that is bound to a term comes from the local lessor, which needs only the revision.
+    if !is_settle(&job) && job.term.is_none() {
         return txns.replay(job, stored);
     }
     // The flag tells the local driver that its own attempt did not commit. The driver completes the response.

@@ -32,7 +32,7 @@ impl TestShardCluster {
     }
 
     /// Grants a lease in group 1, and attaches keys of that group.
-    async fn grant_with_keys(&self, lease: u64, keys: &[Bytes]) {
+    pub(super) async fn grant_with_keys(&self, lease: u64, keys: &[Bytes]) {
         self.execute_in(1, TxnBuilder::new().grant(lease, 600))
             .await;
         for key in keys {

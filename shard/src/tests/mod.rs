@@ -12,6 +12,7 @@ mod leases;
 mod limits;
 mod lock_queue;
 mod lost_decision;
+mod moved_leases;
 mod moves;
 mod no_op;
 mod oracle;

@@ -189,10 +189,9 @@ impl TxnCoordinator {
 
     /// Returns the format level for a new batch, or 0 while batches name none.
     pub(crate) fn batch_level(&self) -> u32 {
-        match self.supports(FormatLevel::Release0_5) {
-            true => FormatLevel::Release0_5.number(),
-            false => 0,
-        }
+        let mut levels = [FormatLevel::Release0_6, FormatLevel::Release0_5].into_iter();
+        let level = levels.find(|level| self.supports(*level));
+        level.map_or(0, FormatLevel::number)
     }
 
     fn ages(&self) -> MutexGuard<'_, RetryMemory<TxnAge>> {
@@ -224,28 +223,50 @@ impl TxnCoordinator {
         early_grant: Option<MarkedGrant>,
         deadline: Instant,
     ) -> Result<ReplyBody, Failure> {
-        let (caller, answer) = Caller::here();
-        let job = WriteJob {
-            caller,
-            keys,
-            // An internal write that is not a transaction step maintains a lease.
-            is_liveness: step.is_none(),
-            step,
-            session: 0,
-            sequence: None,
-            term,
-            encoded,
-            revisions: 1,
-            deadline,
-            queue_place: None,
+        let job = |caller| WriteJob {
             early_grant,
+            term,
+            ..internal_job(caller, encoded, keys, step, deadline)
         };
+        self.submit(job).await
+    }
+
+    /// Queues the write that `job` builds for a local caller, and waits for its result.
+    async fn submit(&self, job: impl FnOnce(Caller) -> WriteJob) -> Result<ReplyBody, Failure> {
+        let (caller, answer) = Caller::here();
+        let job = job(caller);
         // Wait for queue space, because the step finishes work that is already in the state.
-        let sent = timeout_at(deadline, self.parts.writes.lane(&job).send(job)).await;
+        let sent = timeout_at(job.deadline, self.parts.writes.lane(&job).send(job)).await;
         if !matches!(sent, Ok(Ok(()))) {
             return Err(Failure::Deadline { unknown: false });
         }
         body(answer.await.ok().inspect(|reply| self.add_cost(reply)))
+    }
+
+    /// Like [`run_local_txn`](Self::run_local_txn), but deduplicates the transaction under a router's request ID, in the home
+    /// vnode of a lease. The result of a duplicate is `forgotten`, and has the revision of the first execution.
+    pub(crate) async fn run_lease_request(
+        &self,
+        tree: Txn,
+        (lease, request): (u64, RequestId),
+        term: u64,
+        deadline: Instant,
+    ) -> Result<TxnDone, Failure> {
+        let keys = WriteKeys::Many(txn::read_write_set(&tree));
+        let write = Write {
+            id: Some(request),
+            key: Bytes::copy_from_slice(&caucus_ring::lease_key(lease)),
+            action: Some(WriteAction::Txn(tree)),
+            ..self.local_write(Txn::default())?
+        };
+        let encoded = write.encode_to_vec().into();
+        let job = |caller| WriteJob {
+            // The entry then carries the session's progress, which releases earlier outcomes.
+            session: request.session,
+            term: Some(term),
+            ..internal_job(caller, encoded, keys, None, deadline)
+        };
+        done(self.submit(job).await?)
     }
 
     /// Executes an internal single-group transaction, only in `term`. The transaction may be applied even if this call
@@ -363,6 +384,31 @@ fn body(reply: Option<Reply>) -> Result<ReplyBody, Failure> {
             reason: "the node is stopping".to_owned(),
             unknown: true,
         }),
+    }
+}
+
+/// Builds the job of a write that the leader itself proposes.
+fn internal_job(
+    caller: Caller,
+    encoded: Bytes,
+    keys: WriteKeys,
+    step: Option<Step>,
+    deadline: Instant,
+) -> WriteJob {
+    WriteJob {
+        caller,
+        keys,
+        // An internal write that is not a transaction step maintains a lease.
+        is_liveness: step.is_none(),
+        step,
+        session: 0,
+        sequence: None,
+        term: None,
+        encoded,
+        revisions: 1,
+        deadline,
+        queue_place: None,
+        early_grant: None,
     }
 }
 

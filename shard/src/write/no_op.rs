@@ -89,6 +89,7 @@ fn look(
             unix_ms: None,
             clears_content_type: false,
             leases: None,
+            ownership: None,
         };
         at(&View::new(store, ReadAt::Now, u64::MAX).within(NO_OP_CHECK_BYTES_MAX)).ok()
     })

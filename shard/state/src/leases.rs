@@ -168,7 +168,7 @@ impl LeaseTable {
         }
     }
 
-    /// Returns the number of keys in this group that are attached to a lease.
+    /// Returns the number of keys in this group that are attached to a lease, including the copies of a move.
     pub(super) fn keys(&self, id: u64) -> u64 {
         self.lock().keys.get(&id).copied().unwrap_or(0)
     }
@@ -436,15 +436,31 @@ pub fn attached(
     start: &[u8],
     limit: usize,
 ) -> Result<(Vec<Bytes>, bool), Error> {
+    let copy = |key: &[u8]| Ok(Some(Bytes::copy_from_slice(key)));
+    select_attached(reader, storage, (id, start), limit, copy)
+}
+
+/// Like [`attached`], but omits the keys that `select` maps to `None`. The index includes the copies of a move, which a
+/// caller must omit before they count toward `limit` (protocols.md §8).
+pub fn select_attached<T>(
+    reader: &dyn Reader,
+    storage: keys::StorageId,
+    (id, start): (u64, &[u8]),
+    limit: usize,
+    select: impl Fn(&[u8]) -> Result<Option<T>, Error>,
+) -> Result<(Vec<T>, bool), Error> {
     let range = keys::attached_from(storage, id, start);
     let mut scan = reader.scan(Space::State, &range.start, &range.end, Direction::Forward)?;
     let mut found = Vec::new();
     while let Some((key, _)) = scan.next()? {
+        let (_, key) = parse_attached(storage, &key)?;
+        let Some(selected) = select(key)? else {
+            continue;
+        };
         if found.len() >= limit {
             return Ok((found, true));
         }
-        let (_, key) = parse_attached(storage, &key)?;
-        found.push(Bytes::copy_from_slice(key));
+        found.push(selected);
     }
     Ok((found, false))
 }

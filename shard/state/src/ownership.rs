@@ -28,7 +28,7 @@ const CHANGE_BYTES: usize = 32;
 
 /// The in-memory vnode records and their dirty sets.
 #[derive(Debug, Default)]
-pub(super) struct Ownership {
+pub struct Ownership {
     vnodes: HashMap<Vnode, VnodeState>,
     ranges: RangeStates,
     key_counts: KeyCounts,

@@ -138,6 +138,18 @@ impl ReplicaView {
         })
     }
 
+    /// Whether the group serves a key or has frozen it. Any other stored key is a copy that a move has not yet activated or
+    /// deleted.
+    pub fn holds(&self, key: &[u8]) -> bool {
+        self.scope.routing.as_ref().is_some_and(|routing| {
+            let (vnode, moves) = (routing.vnode(key), &self.moves);
+            let mut held = [&self.scope.owned, &moves.closed]
+                .into_iter()
+                .chain(moves.frozen.values());
+            held.any(|keys| keys.contains(vnode, key))
+        })
+    }
+
     /// Returns the log position of the last applied entry.
     pub fn position(&self) -> shard::Position {
         shard::Position {

@@ -95,6 +95,14 @@ pub(crate) fn router_with_oracle(
     groups: Arc<dyn Groups>,
     last_granted: impl Fn() -> u64 + Send + Sync + 'static,
 ) -> Router {
+    router_with_map(groups, map(1), last_granted)
+}
+
+pub(crate) fn router_with_map(
+    groups: Arc<dyn Groups>,
+    map: Arc<caucus_ring::ClusterMap>,
+    last_granted: impl Fn() -> u64 + Send + Sync + 'static,
+) -> Router {
     let hello = Hello::new("test", 0);
     let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
     let local = Some((NodeId(1), groups));
@@ -102,7 +110,7 @@ pub(crate) fn router_with_oracle(
     let placement = PlacementClient::new(peers, Vec::new());
     placement.set_local(CallbackOracle(last_granted));
     let maps = Maps::default();
-    maps.publish(map(1));
+    maps.publish(map);
     let options = RouterOptions {
         unix_ms: || 1_000_000,
         ..RouterOptions::default()

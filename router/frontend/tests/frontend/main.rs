@@ -21,6 +21,7 @@ mod keys;
 mod latches;
 mod lease_homes;
 mod lease_listings;
+mod lease_retries;
 mod listings;
 mod locks;
 mod malformed;

@@ -81,6 +81,8 @@ pub enum FormatLevel {
     ///   its time, and deletes expired records in bounded steps. Nodes report their limit on these records.
     /// - History: the catalog stores the retention clock and its samples of revisions.
     /// - Transactions: a group that only contributes small reads stays out of two-phase commit.
+    /// - Leases: the end of a lease ignores the copies of a move, and only a serving home reports a lease as missing.
+    ///   Revocations have request IDs.
     Release0_6 = 14,
 }
 

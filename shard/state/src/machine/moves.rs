@@ -19,7 +19,7 @@ use caucus_api::{CommandBody, ProblemKind};
 use caucus_engine::{Direction, Error, Reader, Space, keys};
 use caucus_planted as planted;
 use caucus_raft::{Position, Txn};
-use caucus_ring::{Vnode, VnodeRanges};
+use caucus_ring::{FormatLevel, Vnode, VnodeRanges};
 use prost::Message;
 
 use super::GroupState;
@@ -75,7 +75,8 @@ impl GroupState {
         }
     }
 
-    /// Rejects a put whose lease is leaving or has left this group. The sender then looks up the lease's new home.
+    /// Rejects a put that depends on a lease's home which this group does not serve. Only the serving home may report a
+    /// lease as missing, so the sender waits or looks up the home again.
     pub(super) fn lacks_lease(&self, routing: &Routing, put: &Put) -> Option<WriteRejection> {
         if put.lease == 0 {
             return None;
@@ -86,11 +87,21 @@ impl GroupState {
         if self.vnodes.are_leases_frozen(home) {
             return Some(WriteRejection::Moved);
         }
-        let has_moves = self.arrivals.taken > 0 || self.arrivals.left > 0;
+        if self.vnodes.owned().has_leases(home) || !leases::is_at_home_here(put) {
+            return None;
+        }
         let kind = ProblemKind::LeaseNotOpen as i32;
-        let problem = Problem { operation: 0, kind };
-        let has_left = has_moves && !self.vnodes.owned().has_leases(home);
-        (has_left && leases::is_at_home_here(put)).then_some(WriteRejection::Problem(problem))
+        let not_open = WriteRejection::Problem(Problem { operation: 0, kind });
+        if !self.applies(FormatLevel::Release0_6) {
+            return (self.arrivals.taken > 0 || self.arrivals.left > 0).then_some(not_open);
+        }
+        // Between Flip and Take, the put is only early. `Moved` lets it wait under the same request ID.
+        let (state, number) = self.vnodes.state(home, b"");
+        let mut arrivals = self.arrivals.arrivals.iter();
+        match state == ARRIVING && arrivals.any(|it| it.number == number && it.is_complete) {
+            true => Some(WriteRejection::Moved),
+            false => Some(not_open),
+        }
     }
 
     /// Clears the vnodes of an incoming move, or passes its unfinished copy on to a new sender.

@@ -109,7 +109,9 @@ impl GroupState {
         txn::attaching_keys(tree).find_map(|(key, put)| {
             let refusal = self.lacks_lease(routing, put)?;
             // Another participant's put assumes that the lease has its home there, which only that group can check.
-            let is_foreign = matches!(refusal, WriteRejection::Problem(_))
+            let is_foreign = !self
+                .vnodes
+                .are_leases_frozen(routing.ring.lease_vnode(put.lease))
                 && self.applies(FormatLevel::Release0_5)
                 && !self.vnodes.owned().contains(routing.vnode(key), key);
             (!is_foreign).then_some(refusal)
@@ -278,6 +280,9 @@ impl GroupState {
             unix_ms: self.unix_ms,
             clears_content_type: self.applies(FormatLevel::Release0_5),
             leases: Some(self.published.leases()),
+            ownership: self
+                .applies(FormatLevel::Release0_6)
+                .then_some(&self.vnodes),
         }
     }
 

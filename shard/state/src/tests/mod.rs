@@ -22,6 +22,7 @@ mod journal;
 mod malformed;
 mod model;
 mod move_overlaps;
+mod moved_leases;
 mod moves;
 mod narrow_history;
 mod pods;

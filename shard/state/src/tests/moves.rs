@@ -85,7 +85,17 @@ impl MoveGroup {
     }
 
     pub(super) fn write(&mut self, revision: u64, write: &Write) -> WriteVerdict {
+        self.write_at_level(0, revision, write)
+    }
+
+    pub(super) fn write_at_level(
+        &mut self,
+        level: u32,
+        revision: u64,
+        write: &Write,
+    ) -> WriteVerdict {
         let batch = Batch {
+            level,
             first_revision: revision,
             writes: vec![write.encode_to_vec().into()],
             ..Batch::default()

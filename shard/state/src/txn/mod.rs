@@ -21,6 +21,7 @@ mod execute;
 mod import_acls;
 mod journal;
 pub(crate) mod json_text;
+mod lease_keys;
 mod locks;
 mod long_reads;
 mod merge;

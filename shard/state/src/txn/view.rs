@@ -10,9 +10,11 @@ use caucus_api::{ProblemKind, ZnodeRefusal, scan_cost, znode};
 use caucus_engine::{Error, Reader, keys};
 use caucus_ring::{Vnode, VnodeRanges, VnodeSet};
 
+use super::lease_keys::has_keys;
 use super::long_reads::repeat;
 use crate::directories;
 use crate::leases::{self, LeaseChanges, LeaseTable};
+use crate::ownership::Ownership;
 use crate::packing::SEPARATE_BYTES_MIN;
 use crate::range_scan::{FirstKeys, KeyRange, RangeScan};
 use crate::read_cache::CachedRecords;
@@ -91,10 +93,17 @@ pub struct LocalStore<'a> {
     pub clears_content_type: bool,
     /// The current leases; `None` for historical reads, whose lease operations are known to have succeeded.
     pub leases: Option<&'a LeaseTable>,
+    /// Distinguishes a lease's keys from the copies of a move; `None` below format level 14 and outside the state machine.
+    pub ownership: Option<&'a Ownership>,
 }
 
 impl LocalStore<'_> {
-    fn find(&self, vnode: Vnode, key: &[u8], when: ReadAt) -> Result<Option<StoredRecord>, Error> {
+    pub(super) fn find(
+        &self,
+        vnode: Vnode,
+        key: &[u8],
+        when: ReadAt,
+    ) -> Result<Option<StoredRecord>, Error> {
         let known = match when {
             ReadAt::Now => self.cache.and_then(|cache| cache.peek(key)),
             ReadAt::Revision(_) => None,
@@ -574,26 +583,4 @@ impl<'a> View<'a> {
         }
         Ok(())
     }
-}
-
-/// Whether any local key is attached to a lease after the buffered writes. `attached` is the count before them.
-fn has_keys(
-    store: &LocalStore<'_>,
-    written: &BTreeMap<Bytes, Option<Record>>,
-    lease: u64,
-    attached: u64,
-) -> Result<bool, Error> {
-    let names = |record: &Option<Record>| record.as_ref().is_some_and(|r| r.lease == lease);
-    if written.values().any(names) {
-        return Ok(true);
-    }
-    let mut left = 0;
-    for key in written.keys() {
-        if left == attached {
-            break;
-        }
-        let before = store.find(store.routing.vnode(key), key, ReadAt::Now)?;
-        left += u64::from(before.is_some_and(|before| before.record.lease == lease));
-    }
-    Ok(left < attached)
 }

@@ -1,0 +1,180 @@
+//! Tests of leases during a move, and of the retries of revocations.
+
+use caucus_api::ProblemKind::{LeaseNotFound, LeaseNotOpen};
+use caucus_api::shard::lease_call::Call;
+use caucus_api::shard::{
+    AttachedTo, CheckedLease, Delete, LeaseCall, LeaseStep, NoOpMode, Put, Request, move_call,
+};
+use caucus_api::txn::{TxnBuilder, lease_step};
+use caucus_api::{LeaseStepKind, ReplyBody, RequestBody, WriteAction};
+use caucus_ring::FormatLevel;
+use prost::Message;
+use tokio::time::{Duration, sleep};
+
+use super::support::{TestShardCluster, until, within, without_oracle_timeout};
+
+impl TestShardCluster {
+    /// Sends a call to node 1 until the lessor of a group responds.
+    async fn call_lessor(&self, group: u32, call: Call, no_op_mode: NoOpMode) -> ReplyBody {
+        let body = RequestBody::Lease(LeaseCall { call: Some(call) });
+        let request = Request {
+            group,
+            no_op_mode: no_op_mode.into(),
+            ..self.request(body)
+        };
+        let attempts = async {
+            loop {
+                match self.send(1, request.clone()).reply().await.body.unwrap() {
+                    ReplyBody::Error(_) => sleep(Duration::from_millis(5)).await,
+                    body => return body,
+                }
+            }
+        };
+        within("the lessor", attempts).await
+    }
+
+    /// Returns the revision of a revocation, or `None` if the lease is reported as missing.
+    async fn revoke(&self, group: u32, lease: CheckedLease, no_op_mode: NoOpMode) -> Option<u64> {
+        match self
+            .call_lessor(group, Call::RevokeChecked(lease), no_op_mode)
+            .await
+        {
+            ReplyBody::Outcome(outcome) => Some(outcome.revision),
+            _ => None,
+        }
+    }
+
+    fn revocation(&self, id: u64) -> CheckedLease {
+        let write = self.write(&Default::default(), WriteAction::Delete(Delete {}));
+        CheckedLease {
+            id,
+            grant: None,
+            request: write.id,
+        }
+    }
+
+    /// Grants a lease in group 2, attaches a key of group 1, and holds the key's move before its flip.
+    async fn copy_leased_key(&self, lease: u64) {
+        self.execute_in(2, TxnBuilder::new().grant(lease, 600))
+            .await;
+        let open = lease_step(LeaseStepKind::Open, lease);
+        self.execute_in(1, TxnBuilder::new().lease(open)).await;
+        let [source, target] = [1, 2].map(|group| self.nodes[&1].shard.published(group));
+        let put = Put {
+            lease,
+            lease_grant: target.leases().get(lease).unwrap().grant,
+            lease_open: source.view().highest,
+            ..Put::default()
+        };
+        let register = LeaseStep {
+            group: 1,
+            ..lease_step(LeaseStepKind::Register, lease)
+        };
+        self.execute_in(2, TxnBuilder::new().lease(register)).await;
+        let key = self.key(1, 0);
+        self.execute_in(1, TxnBuilder::new().put(&key, put)).await;
+        let is_later_part = |call: &Option<move_call::Call>| matches!(call, Some(move_call::Call::Content(it)) if it.number > 0);
+        self.reach
+            .gate(move |_, body| !matches!(body, RequestBody::Move(it) if is_later_part(&it.call)));
+        self.start_move(1, &key);
+        until("the copy", || target.leases().with_keys() == [lease]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_lists_no_copy_of_a_leased_key() {
+    for level in [FormatLevel::Release0_5, FormatLevel::Release0_6] {
+        let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
+        let id = cluster.lease_id(2, 0);
+        cluster.copy_leased_key(id).await;
+        for (group, expected) in [(1, 1), (2, 0)] {
+            let call = Call::Attached(AttachedTo {
+                id,
+                limit: 1,
+                ..AttachedTo::default()
+            });
+            let ReplyBody::Attached(page) =
+                cluster.call_lessor(group, call, NoOpMode::Execute).await
+            else {
+                panic!("unexpected response");
+            };
+            assert_eq!((page.keys.len(), page.more), (expected, false));
+        }
+        cluster.end().await;
+    }
+}
+
+#[tokio::test]
+async fn batches_name_the_format_level_of_the_cluster() {
+    for (level, expected) in [
+        (FormatLevel::Release0_5, LeaseNotFound),
+        (FormatLevel::Release0_6, LeaseNotOpen),
+    ] {
+        let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
+        let put = Put {
+            lease: cluster.lease_id(2, 0),
+            ..Put::default()
+        };
+        let write = cluster.write(&cluster.key(1, 0), WriteAction::Put(put));
+        let request = cluster.request(RequestBody::Write(write.encode_to_vec().into()));
+        let done = super::transactions::done(cluster.call(request).await);
+        assert_eq!(done.problem.unwrap().kind(), expected);
+        cluster.end().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_retry_of_a_revocation_succeeds_and_spares_a_new_lease() {
+    for needs_steps in [false, true] {
+        let cluster = TestShardCluster::one().await;
+        let id = cluster.lease_id(1, 0);
+        cluster.grant_with_keys(id, &[]).await;
+        if needs_steps {
+            let register = LeaseStep {
+                group: 2,
+                ..lease_step(LeaseStepKind::Register, id)
+            };
+            cluster
+                .execute_in(1, TxnBuilder::new().lease(register))
+                .await;
+        }
+        let (revocation, other) = (cluster.revocation(id), cluster.revocation(id));
+        let first = cluster.revoke(1, revocation, NoOpMode::Skip).await.unwrap();
+        assert!(cluster.revoke(1, revocation, NoOpMode::Execute).await >= Some(first));
+        assert_eq!(cluster.revoke(1, other, NoOpMode::Execute).await, None);
+
+        cluster.grant_with_keys(id, &[cluster.key(1, 0)]).await;
+        assert!(cluster.revoke(1, revocation, NoOpMode::Execute).await >= Some(first));
+        let published = cluster.nodes[&1].shard.published(1);
+        assert!(published.leases().get(id).is_some_and(|lease| !lease.ends));
+        cluster.end().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_revocation_of_a_missing_lease_takes_no_revision() {
+    let cluster = TestShardCluster::one().await;
+    let missing = cluster.revocation(cluster.lease_id(1, 0));
+    assert_eq!(cluster.revoke(1, missing, NoOpMode::Execute).await, None);
+    let before = cluster.oracle.last();
+    assert_eq!(cluster.revoke(1, missing, NoOpMode::Skip).await, None);
+    assert_eq!(cluster.oracle.last(), before);
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_new_home_of_a_lease_recognizes_the_retry_of_its_revocation() {
+    let cluster = TestShardCluster::one().await;
+    let (map, key) = (cluster.map(), cluster.key(1, 0));
+    let id = u64::from(map.ring().vnodes()) + u64::from(map.vnode(&key).0);
+    cluster
+        .grant_with_keys(id, std::slice::from_ref(&key))
+        .await;
+    let revocation = cluster.revocation(id);
+    let first = cluster.revoke(1, revocation, NoOpMode::Skip).await.unwrap();
+    cluster.publish_move(1, &key, true);
+    let target = cluster.nodes[&1].shard.published(2);
+    until("the move", || target.view().taken == 1).await;
+    assert!(cluster.revoke(2, revocation, NoOpMode::Execute).await >= Some(first));
+    cluster.end().await;
+}
