@@ -116,11 +116,11 @@ async fn a_listing_waits_at_most_twice_and_shows_one_revision() {
 /// Neither a Prepare nor an Abort raises the highest revision, so all attempts have the same floor.
 #[tokio::test]
 async fn aborting_transactions_starve_no_reader() {
-    const LEASE: u64 = 77;
     let cluster = participant().await;
+    let lease = cluster.lease_id(1, 0);
     let attach = |attempt, number| {
         let put = Put {
-            lease: LEASE,
+            lease,
             ..Put::default()
         };
         let txn = TxnBuilder::new().put(&cluster.key(1, number), put);
@@ -137,7 +137,7 @@ async fn aborting_transactions_starve_no_reader() {
         })
     };
     let call = Some(Call::Attached(AttachedTo {
-        id: LEASE,
+        id: lease,
         ..AttachedTo::default()
     }));
     let mut reads = Vec::new();
