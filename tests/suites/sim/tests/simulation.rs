@@ -251,6 +251,7 @@ fn simulated_seeds_pass_with_overlaps() {
     let (holds, output) = sim(&["--overlaps", "--from", FIRST, "--seeds", "20"]);
     assert!(holds && output.contains("interrupted-purge"), "{output}");
     assert!(output.contains("retention-past-pins"), "{output}");
+    assert!(output.contains("leases-during-moves"), "{output}");
 }
 
 #[test]

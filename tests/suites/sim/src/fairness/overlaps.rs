@@ -1,6 +1,7 @@
 //! The scenario of overlaps that random faults miss, because they need an idle watch or a large move. It uses the cluster
 //! of the fairness phase without a load.
 
+mod leases;
 #[cfg(test)]
 mod read_errors;
 mod retention;
@@ -43,6 +44,8 @@ const LARGE_KEYS: usize = 2100;
 const TXN_KEYS: usize = 300;
 /// One in this many seeds runs the steps of [`retention`] instead, which vary little and wait for a long time.
 const SEEDS_PER_RETENTION_RUN: u64 = 10;
+/// The seeds with this remainder run the steps of [`leases`] instead, except in the search for a planted bug.
+const LEASE_RUN_REMAINDER: u64 = 5;
 const WATCHED: &str = "/watched/";
 const UNWATCHED: &str = "/unwatched/";
 
@@ -62,12 +65,14 @@ pub(crate) fn simulate_overlaps(seed: u64, trace: Trace) -> SimWorld {
     plan.link_conditions.delay_min = STEP;
     plan.link_conditions.delay_max = random.u64(STEP..=2 * STEP);
     let is_retention_run = seed.is_multiple_of(SEEDS_PER_RETENTION_RUN);
-    if is_retention_run {
+    let is_lease_run =
+        seed % SEEDS_PER_RETENTION_RUN == LEASE_RUN_REMAINDER && !caucus_planted::any();
+    if is_retention_run || is_lease_run {
         plan.tuning.shard.move_bytes_per_second = retention::MOVE_BYTES_PER_SECOND;
     }
     let world = boot(plan, SteadyLoad::Committing, trace);
     let mut run = OverlapRun { world, random };
-    let result = run.play(is_retention_run);
+    let result = run.play(is_retention_run, is_lease_run);
     look(&mut run.world);
     match result {
         Ok(()) => judge::converge(&mut run.world),
@@ -78,10 +83,13 @@ pub(crate) fn simulate_overlaps(seed: u64, trace: Trace) -> SimWorld {
 }
 
 impl OverlapRun {
-    fn play(&mut self, is_retention_run: bool) -> OverlapResult {
+    fn play(&mut self, is_retention_run: bool, is_lease_run: bool) -> OverlapResult {
         self.until("the start", |world| world.hosts.iter().all(is_ready))?;
         if is_retention_run {
             return self.overtake_pinned_work();
+        }
+        if is_lease_run {
+            return self.move_leases();
         }
         let watch = self.watch()?;
         for round in 0..self.random.u8(2..=4) {

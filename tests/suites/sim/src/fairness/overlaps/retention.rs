@@ -29,7 +29,7 @@ const COMPACTION_BOUND: u64 = 3000;
 /// [`COMPACTION_BOUND`], it must stay below the 30 s after which a stalled watch ends.
 const REMOVAL_BOUND: u64 = 14_000;
 /// The time within which the throttled move must be complete, in ms.
-const MOVE_BOUND: u64 = 120_000;
+pub(super) const MOVE_BOUND: u64 = 120_000;
 /// The directory that the throttled move copies.
 const MOVED: &str = "/moved/values/";
 
@@ -209,7 +209,7 @@ impl OverlapRun {
     }
 
     /// Writes random values, which compress poorly, and returns the revision of each.
-    fn write_values(&mut self, prefix: &str, count: usize) -> OverlapResult<Vec<u64>> {
+    pub(super) fn write_values(&mut self, prefix: &str, count: usize) -> OverlapResult<Vec<u64>> {
         let mut revisions = Vec::new();
         for number in 0..count {
             let value = String::from_iter((0..VALUE_BYTES).map(|_| self.random.alphanumeric()));
