@@ -180,7 +180,8 @@ impl Router {
             .retry
             .get_or_insert_with(|| Box::new(Retry::new(true, seed)));
         let stale = RequestError::Stale { is_unknown: false };
-        self.pause_for_map(stale, retry, deadline).await
+        let paused = self.pause_for_map(stale, retry, deadline).await;
+        paused.map_err(|error| Error::unavailable("the lease's home is moving", error.outcome))
     }
 
     /// Opens a lease in a group. The steps outlive a cancellation, so that only a crash leaves a record to the group's sweep.

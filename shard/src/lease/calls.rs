@@ -251,8 +251,13 @@ impl Lessor {
         let (lock, published) = (leases::lock_key(request.id), &self.replica.published);
         let mark = published.view().locks.mark();
         loop {
-            let view = published.view();
-            let page = Self::attached(&view, request)?;
+            // The page limit does not bound the scan, because the scan skips the copies of a move.
+            let (replica, request) = (self.replica.clone(), request.clone());
+            let reading = self.replica.blocking(move |_| {
+                let view = replica.published.view();
+                Self::attached(&view, &request).map(|page| (view, page))
+            });
+            let (view, page) = reading.await??;
             // A promotion reads the keys, and must not wait for a batch that its own driver has staged.
             let listed = if view.is_following {
                 &[][..]

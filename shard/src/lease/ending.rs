@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{
-    AttachedTo, Lease, LeaseCall, Operation, Remove, RequestId, Span, TxnDone,
+    AttachedTo, Lease, LeaseCall, Operation, Remove, RequestId, Span, Txn, TxnDone,
 };
 use caucus_api::{Failure, LeaseStepKind, ProblemKind, ReplyBody, RequestBody, TxnOp};
 use caucus_planted as planted;
@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Lessor, RETRY_DELAY, STEP_WAIT, all, over, step};
 use crate::failure::engine_failure;
+use crate::txn::unknown;
 
 /// The maximum number of keys that one transaction removes.
 const KEYS_MAX: usize = 1000;
@@ -60,7 +61,10 @@ impl Lessor {
     ///
     /// For a single lease, returns the revision that deleted its last keys, or that removed a lease without keys. If an
     /// earlier attempt of the same request has deleted them, the revision is a later one. `None` means that the lease is
-    /// gone, or that a revocation without a request ID has found it ending and without keys.
+    /// gone, and that this revocation has not ended it: another request or the expiry has logged BEGIN, or a revocation
+    /// without a request ID has found the lease ending and without keys.
+    ///
+    /// Only the rejection of the request's own ID fails with [`Failure::Expired`].
     pub(super) async fn end(
         &self,
         term: u64,
@@ -73,35 +77,43 @@ impl Lessor {
             EndCause::Expiry => (None, false),
             EndCause::Revocation(request) => (request, true),
         };
+        let has_id = request.is_some();
         loop {
             let (mut first, mut begun) = (Vec::new(), Vec::new());
             for &(id, grant) in leases {
                 let Some(lease) = self.lease(id, grant) else {
                     continue;
                 };
-                // A request repeats BEGIN, which records its ID.
+                // A request proposes BEGIN for an ending lease too, because only a duplicate then passes.
                 match lease.ends && request.is_none() {
                     true => begun.push((id, lease)),
                     false => first.extend(self.first(id, &lease, first.len(), by_steps)?),
                 }
             }
             if first.is_empty() {
-                let later = self
-                    .end_begun(term, &begun, awaits_copies, deadline)
-                    .await?;
+                if has_id && begun.is_empty() {
+                    // The lease may be missing because its home has moved, and may still have keys.
+                    self.are_at_home(leases.iter().map(|(id, _)| *id))?;
+                }
+                let later = self.end_begun(term, &begun, awaits_copies, deadline);
+                let later = later.await.map_err(later_step_failure)?;
+                if has_id && first_step.is_none() {
+                    return Ok(None);
+                }
                 let last_step = first_step.map(|first| first.max(later.end));
                 return Ok(later.removal.or(last_step));
             }
             if planted::fails(planted::LEASE_ENDING) {
                 return Err(over());
             }
-            let (txns, first, (id, grant)) = (&self.txns, all(first), leases[0]);
+            let (txns, (id, grant)) = (&self.txns, leases[0]);
             let done = match request {
                 Some(request) => {
+                    let first = unless_ending((id, grant), first);
                     txns.run_lease_request(first, (id, request), term, deadline)
                         .await?
                 }
-                None => txns.run_local_txn(first, term, deadline).await?,
+                None => txns.run_local_txn(all(first), term, deadline).await?,
             };
             planted::at(planted::LEASE_ENDED);
             match done.problem.map(|problem| problem.kind()) {
@@ -110,6 +122,8 @@ impl Lessor {
                     return Ok(Some(self.revision_after(done.revision)));
                 }
                 None => (first_step, request) = (Some(done.revision), None),
+                // Another request or the expiry has ended the lease. This request only completes the deletion.
+                Some(ProblemKind::LeaseNotFound) if request.is_some() => request = None,
                 // A key was attached concurrently, or the transaction is too large. Neither prevents BEGIN.
                 Some(
                     ProblemKind::LeaseHasKeys
@@ -140,6 +154,10 @@ impl Lessor {
         others: usize,
         by_steps: bool,
     ) -> Result<Vec<Operation>, Failure> {
+        let begin = || vec![step(LeaseStepKind::Begin, id, lease.grant)];
+        if by_steps || lease.ends || !lease.groups.is_empty() {
+            return Ok(begin());
+        }
         let view = self.replica.published.view();
         let (engine, storage) = (&view.engine, view.storage);
         let room = KEYS_MAX.saturating_sub(others);
@@ -147,8 +165,8 @@ impl Lessor {
         let attached =
             engine.read(|reader| leases::select_attached(reader, storage, (id, b""), room, held));
         let (keys, more) = attached.map_err(engine_failure)?;
-        if by_steps || more || lease.ends || !lease.groups.is_empty() {
-            return Ok(vec![step(LeaseStepKind::Begin, id, lease.grant)]);
+        if more {
+            return Ok(begin());
         }
         let removes = keys.into_iter().map(|key| remove(key, id, lease.grant));
         let drop = step(LeaseStepKind::Drop, id, lease.grant);
@@ -303,6 +321,21 @@ impl Lessor {
     }
 }
 
+/// Builds the first transaction of a request. The group rejects RENEW for an ending lease, and a rejected transaction
+/// records no request ID. At most one request per lease therefore has an outcome, even if an earlier BEGIN is in flight.
+fn unless_ending((id, grant): LeaseToEnd, mut operations: Vec<Operation>) -> Txn {
+    operations.insert(0, step(LeaseStepKind::Renew, id, grant));
+    all(operations)
+}
+
+/// Converts the failure of a step after BEGIN. A stale ID there belongs to the deletion, and not to the revocation.
+fn later_step_failure(failure: Failure) -> Failure {
+    match failure == Failure::Expired {
+        true => unknown(failure),
+        false => failure,
+    }
+}
+
 /// Returns each key once. Just after Take, both groups of a move list its keys, which must not count twice towards [`KEYS_MAX`].
 fn distinct(by_group: Vec<Vec<Bytes>>) -> impl Iterator<Item = Bytes> {
     let (keys, mut seen) = (by_group.into_iter().flatten(), BTreeSet::new());
@@ -361,6 +394,11 @@ mod tests {
         assert_eq!(super::shrink(&[1, 2, 3, 4], 1000), (&[1, 2][..], 1000));
         assert_eq!(super::shrink(&[1, 2], 1000), (&[1][..], 1000));
         assert_eq!(super::shrink(&[1], 1000), (&[1][..], 500));
+    }
+
+    #[test]
+    fn a_stale_id_of_a_later_step_has_an_unknown_outcome() {
+        assert!(super::later_step_failure(super::Failure::Expired).is_unknown());
     }
 
     #[test]

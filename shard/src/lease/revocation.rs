@@ -1,7 +1,8 @@
 //! Revocations, and the deduplication of their retries (protocols.md §8).
 //!
 //! The first log entry of a revocation, DROP or BEGIN, carries its request ID. The outcome moves with the lease's home
-//! vnode, so any later leader of that vnode recognizes a retry.
+//! vnode, so any later leader of that vnode recognizes a retry. A request that finds the lease ending records no ID: it
+//! completes the deletion, and then reports the lease as missing.
 
 use std::sync::Arc;
 
@@ -109,9 +110,10 @@ impl Lessor {
     }
 }
 
-/// Converts the failure of one step of a revocation. It stays definite only if the lease is still intact.
+/// Converts the failure of one step of a revocation. It stays definite only if the lease is still intact, or if the
+/// group has rejected the request's ID as stale, which the router then replaces.
 fn revocation_failure(failure: Failure, lease: Option<&Lease>) -> Failure {
-    match lease.is_some_and(|lease| !lease.ends) {
+    match failure == Failure::Expired || lease.is_some_and(|lease| !lease.ends) {
         true => failure,
         false => unknown(failure),
     }
@@ -130,5 +132,15 @@ mod tests {
         assert_eq!(revocation_failure(over(), Some(&Lease::default())), over());
         assert!(revocation_failure(over(), Some(&ending)).is_unknown());
         assert!(revocation_failure(over(), None).is_unknown());
+    }
+
+    #[test]
+    fn a_stale_request_id_is_reported_for_an_ending_lease() {
+        let ending = Lease {
+            ends: true,
+            ..Lease::default()
+        };
+        let failure = revocation_failure(Failure::Expired, Some(&ending));
+        assert_eq!(failure, Failure::Expired);
     }
 }

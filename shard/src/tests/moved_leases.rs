@@ -3,7 +3,8 @@
 use caucus_api::ProblemKind::{LeaseNotFound, LeaseNotOpen};
 use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{
-    AttachedTo, CheckedLease, Delete, LeaseCall, LeaseStep, NoOpMode, Put, Request, move_call,
+    AttachedTo, CheckedLease, Delete, LeaseCall, LeaseStep, NoOpMode, Put, Request, RequestId,
+    Write, move_call,
 };
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, ReplyBody, RequestBody, WriteAction};
@@ -176,5 +177,30 @@ async fn the_new_home_of_a_lease_recognizes_the_retry_of_its_revocation() {
     let target = cluster.nodes[&1].shard.published(2);
     until("the move", || target.view().taken == 1).await;
     assert!(cluster.revoke(2, revocation, NoOpMode::Execute).await >= Some(first));
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revocation_that_follows_another_begin_reports_a_missing_lease() {
+    let cluster = TestShardCluster::one().await;
+    let id = cluster.lease_id(1, 0);
+    cluster.grant_with_keys(id, &[]).await;
+    let revocation = cluster.revocation(id);
+    // The BEGIN of an interrupted attempt is still in flight when the revocation arrives.
+    let begin = TxnBuilder::new().lease(lease_step(LeaseStepKind::Begin, id));
+    let write = Write {
+        id: Some(RequestId::default()),
+        ..cluster.write(&Default::default(), WriteAction::Own(begin.build()))
+    };
+    let request = Request {
+        group: 1,
+        ..cluster.request(RequestBody::Write(write.encode_to_vec().into()))
+    };
+    let _begin = cluster.send(1, request);
+    for mode in [NoOpMode::Skip, NoOpMode::Execute] {
+        assert_eq!(cluster.revoke(1, revocation, mode).await, None);
+        let published = cluster.nodes[&1].shard.published(1);
+        assert!(published.leases().get(id).is_none());
+    }
     cluster.end().await;
 }

@@ -111,6 +111,7 @@ async fn an_attach_that_reaches_no_home_backs_off_and_fails_as_unavailable() {
     for error in [put_error, txn_error] {
         assert!(error.is_transient(), "{error}");
         assert_eq!(error.outcome, Outcome::NotApplied);
+        assert!(error.to_string().contains("home is moving"), "{error}");
     }
     assert!(groups.1.lock().unwrap().len() < 300);
 }

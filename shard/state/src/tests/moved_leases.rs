@@ -1,7 +1,7 @@
 //! The rules of format level 14 for leases during a move, each beside the behavior of level 13.
 
 use caucus_api::shard::{Participant, Prepare, Purge, Put, Write};
-use caucus_api::txn::TxnBuilder;
+use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{CommandBody, LeaseStepKind, ProblemKind, WriteAction};
 use caucus_ring::{FormatLevel, Vnode, VnodeSet};
 
@@ -154,5 +154,26 @@ fn only_the_serving_home_reports_a_lease_as_missing() {
         let missing = put(2, &key(9, 0), "value", SOURCE_LEASE + 16);
         let verdict = to.write_at_level(level, 22, &missing);
         assert_eq!(problem(verdict), Some(ProblemKind::LeaseNotFound));
+    }
+}
+
+#[test]
+fn only_the_revocation_that_begins_the_end_of_a_lease_has_an_outcome() {
+    let revocation = |sequence| {
+        let steps = [LeaseStepKind::Renew, LeaseStepKind::Begin];
+        let steps = steps.into_iter().map(|kind| lease_step(kind, SOURCE_LEASE));
+        let txn = steps.fold(TxnBuilder::new(), TxnBuilder::lease);
+        Write {
+            action: Some(WriteAction::Txn(txn.build())),
+            ..put(sequence, &key(3, 0), "", 0)
+        }
+    };
+    let mut home = MoveGroup::new(1, 0..8);
+    home.write(10, &lease(SOURCE_LEASE, LeaseStepKind::Grant));
+    for revision in [11, 13] {
+        let first = home.write_at_level(NEW, revision, &revocation(1));
+        assert_eq!(problem(first), None);
+        let second = home.write_at_level(NEW, revision + 1, &revocation(2));
+        assert_eq!(problem(second), Some(ProblemKind::LeaseNotFound));
     }
 }
