@@ -246,15 +246,15 @@ pub(crate) fn next_change(
     let urgent = takeover::next(catalog, health)
         .into_iter()
         .chain(scheduler::abort_disputed_move(catalog, health));
-    let others = rebuild::next(catalog, health, limits)
+    let others = lost::next(catalog)
         .into_iter()
-        .chain(lost::next(catalog))
         .chain(catalog.due_removal())
         .chain(catalog.abandon_plan(&adjusted.dead))
         .chain(unstarted::removals(catalog, &adjusted));
     let repairs = urgent
         .map(unlimited)
         .chain(scheduler::repairs(catalog, &adjusted, limits))
+        .chain(rebuild::due(catalog, health, limits))
         .chain(others.map(unlimited));
     let is_checked = !planted::is(planted::REPAIR_EXCEEDS_REPLICA_LIMIT);
     let mut limits_reached = Vec::new();

@@ -287,6 +287,7 @@ impl Reports {
         if let Some(map) = self.view.map() {
             work.add_load(&mut health, (catalog, &map), self.limits, now);
         }
+        health.awaits_sizes = health.led_for < crate::progress::SIZES_KNOWN_AFTER;
         health
     }
 

@@ -7,7 +7,7 @@ use caucus_api::placement::{Backing, OperationResult};
 use caucus_raft::{Group, Leadership};
 use caucus_ring::NodeId;
 use caucus_sync::watch;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -52,6 +52,8 @@ pub struct Placement {
     /// The planning for operator requests. Forecasts take longer, and have their own queue.
     pub(crate) planning_queue: ComputeQueue,
     pub(crate) forecasts: SharedComputation<SharedForecast>,
+    /// Serializes the changes of nodes and of the replication factor, which the leader checks before it proposes them.
+    pub(crate) node_changes: Mutex<()>,
     /// The accounts version that each node reports it is enforcing.
     pub(crate) acked_versions: watch::Sender<BTreeMap<NodeId, u64>>,
     /// The peer addresses of the initial members, used until they register.
@@ -101,6 +103,7 @@ impl Placement {
             report_queue: ComputeQueue::new(&engine, REPORT_THREADS_MAX),
             planning_queue: ComputeQueue::new(&engine, 1),
             forecasts: SharedComputation::new(&engine),
+            node_changes: Mutex::default(),
             acked_versions: watch::Sender::default(),
             seeds: seeds.map(|voter| (voter.node, voter.peer_addr)).collect(),
             permits: Arc::new(Semaphore::new(REQUESTS_MAX)),

@@ -142,12 +142,16 @@ impl Catalog {
         })
     }
 
-    /// Returns the command that ends the applied plan, if that plan still has to place a replica on a `dead` node.
+    /// Returns the command that ends the applied plan, if that plan still has to place a replica on a `dead` node, or if
+    /// one of its concurrent steps is being rolled back. The catalog itself notices only the rollback of the first step.
     pub(crate) fn abandon_plan(&self, dead: &BTreeSet<NodeId>) -> Option<Command> {
-        let plan = self.applied_plan()?;
+        let (plan, cluster) = (self.applied_plan()?, self.cluster.as_ref()?);
         let moved = plan.remaining.replicas.iter().filter_map(|it| it.to);
         let created = plan.remaining.new_groups.iter().flat_map(|it| &it.1);
-        let is_blocked = moved.chain(created.copied()).any(|it| dead.contains(&it));
+        let is_blocked = moved.chain(created.copied()).any(|it| dead.contains(&it))
+            || self
+                .due_replica_steps()
+                .any(|it| is_rolled_back(cluster, it));
         is_blocked.then_some(Command::Plans(PlanCommand::Abandon(plan.id)))
     }
 
@@ -253,16 +257,19 @@ fn conclude(cluster: &mut CatalogCluster, record: &mut PlanRecord) -> Option<Pla
 
 /// Returns the outcome of a plan whose next membership change is being rolled back, or has become impossible.
 fn failure_of(cluster: &CatalogCluster, step: ChangeReplicas) -> Option<PlanState> {
-    if let Some(change) = cluster.pending.replicas.get(&step.group) {
-        let group = cluster.group(step.group)?;
-        let leaves = group.replica(change.leaves?)?;
-        let is_rollback = Some(leaves.node) == step.to && !leaves.role.votes();
-        return is_rollback.then_some(PlanState::Aborted);
+    if cluster.pending.replicas.contains_key(&step.group) {
+        return is_rolled_back(cluster, step).then_some(PlanState::Aborted);
     }
     match replicas::change(&mut cluster.clone(), step) {
         Ok(_) | Err(Refusal::Changing(_)) => None,
         Err(_) => Some(PlanState::Superseded),
     }
+}
+
+fn is_rolled_back(cluster: &CatalogCluster, step: ChangeReplicas) -> bool {
+    let change = cluster.pending.replicas.get(&step.group);
+    let leaves = change.and_then(|it| cluster.group(step.group)?.replica(it.leaves?));
+    leaves.is_some_and(|it| Some(it.node) == step.to && !it.role.votes())
 }
 
 /// Whether a membership change is complete. A drain or a repair does not wait for a plan, and may choose another destination.

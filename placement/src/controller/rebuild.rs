@@ -3,44 +3,40 @@
 use crate::catalog::{Catalog, ChangeReplicas, Command, Rebuild};
 use crate::metrics;
 use crate::planner::PlannerLimits;
-use crate::scheduler::{CopySlots, Health, REPAIR_SLOTS};
+use crate::scheduler::{CopySlots, Health, Hold};
 
-/// Returns the command that starts the next rebuild.
-pub(super) fn next(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Option<Command> {
+/// Returns the commands that start the due rebuilds, each with the concurrency limit that it would exceed.
+pub(super) fn due(
+    catalog: &Catalog,
+    health: &Health,
+    limits: PlannerLimits,
+) -> Vec<(Command, Option<Hold>)> {
     if health.to_rebuild.is_empty() {
-        return None;
+        return Vec::new();
     }
-    let pending = catalog.pending();
-    let (slots, placement) = (
-        CopySlots::new(catalog, &pending, health, limits),
-        catalog.placement(),
-    );
-    let mut commands = health.to_rebuild.iter().filter_map(|&(group, replica)| {
-        let is_due = match pending.replicas.get(&group) {
+    let (pending, placement) = (catalog.pending(), catalog.placement());
+    let slots = CopySlots::new(catalog, &pending, health, limits);
+    let commands = health.to_rebuild.iter().filter_map(|&(group, replica)| {
+        let hold = match pending.replicas.get(&group) {
             // A corrupt learner would block its group's change forever.
-            Some(change) => change.joins == Some(replica),
+            Some(change) if change.joins == Some(replica) => None,
+            Some(_) => return None,
             None => {
-                let known = placement
-                    .iter()
-                    .chain(catalog.groups())
-                    .find(|it| it.id == group)?;
-                let to = Some(known.replica(replica)?.node);
-                let change = ChangeReplicas {
-                    group,
-                    to,
-                    from: to,
-                };
-                slots.change_hold(&change, REPAIR_SLOTS).is_none()
+                let mut groups = placement.iter().chain(catalog.groups());
+                let to = Some(groups.find(|it| it.id == group)?.replica(replica)?.node);
+                let from = to;
+                slots.repair_hold(&ChangeReplicas { group, to, from })
             }
         };
-        is_due.then_some(Command::Rebuild(Rebuild {
+        let rebuild = Rebuild {
             group,
             replica,
             is_automatic: true,
-        }))
+        };
+        Some((Command::Rebuild(rebuild), hold))
     });
-    // The caller receives one command, so a rejected one would hide the other rebuilds.
-    commands.find(|command| catalog.refusal(command).is_none())
+    // The status itself reports a replica that cannot be rebuilt.
+    Vec::from_iter(commands.filter(|(command, _)| catalog.refusal(command).is_none()))
 }
 
 /// Logs and counts an applied command, if it has started a rebuild.

@@ -96,6 +96,12 @@ impl Placement {
     }
 
     async fn run(&self, operation: Operation, term: u64) -> OperatorResult {
+        let _turn = match operation {
+            Operation::Node(_) | Operation::SetReplication(_) => {
+                Some(self.node_changes.lock().await)
+            }
+            _ => None,
+        };
         let command = match &operation {
             Operation::Upgrade(_) => self.upgrade(term)?,
             Operation::MoveReplica(request) => self.move_replica(request, term)?,

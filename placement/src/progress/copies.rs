@@ -10,7 +10,7 @@ use crate::catalog::Catalog;
 use crate::planner::CopyCosts;
 
 /// A new leader has received the sizes of all groups after this time.
-const SIZES_KNOWN_AFTER: Duration = Duration::from_secs(11);
+pub(crate) const SIZES_KNOWN_AFTER: Duration = Duration::from_secs(11);
 /// The rate covers at most this time, so it follows a change of the load and falls to zero during a stall.
 const RATE_WINDOW: Duration = Duration::from_secs(30);
 /// The rate covers at least this time, because the nodes report once per second.

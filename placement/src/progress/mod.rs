@@ -13,7 +13,7 @@ mod inventory;
 mod tracker;
 
 pub(crate) use backlog::CopyBacklog;
-pub(crate) use copies::CopyTracker;
+pub(crate) use copies::{CopyTracker, SIZES_KNOWN_AFTER};
 pub(crate) use inventory::explain;
 pub(crate) use tracker::WorkTracker;
 

@@ -7,6 +7,7 @@ use caucus_ring::{
 };
 
 use super::policy::{Condition, StoppedBy};
+use super::slots::CAUTIOUS_COPIES_MAX;
 use super::{Action, CopySlots, Health, Hold, Policy, Proposal, proposals};
 use crate::catalog::{Catalog, ChangeReplicas, Command, PlanSteps, Refusal};
 use crate::planner::{self, PlannerLimits};
@@ -241,6 +242,11 @@ impl<'a> Constraints<'a> {
         {
             return None;
         }
+        // The removal of groups continues, but must not keep every node busy.
+        if policy == Policy::EmptyGroup && self.pending.is_paused {
+            let is_busy = self.health.running_moves(&self.pending) >= CAUTIOUS_COPIES_MAX;
+            return is_busy.then_some(Hold::Waits(Condition::Move));
+        }
         let stopped_by = policy.rules().stopped_by;
         if stopped_by == StoppedBy::PauseOrSetting && !self.limits.is_auto {
             return Some(Hold::AutoDisabled);
@@ -369,6 +375,7 @@ impl<'a> Constraints<'a> {
         let blocked = self.health.blocked_groups(&self.pending);
         let mut all = proposals::of_resharding(self.catalog, self.health, &self.slots);
         all.retain(|it| self.adds_groups || it.policy != Policy::AddGroups);
+        all.retain(|it| self.operator_priority(it).is_none());
         all.iter().any(|proposal| {
             let groups = proposal.action.moved_between();
             if groups.is_some_and(|(from, to)| blocked.contains(&from) || blocked.contains(&to)) {

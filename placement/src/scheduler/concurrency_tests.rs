@@ -10,7 +10,8 @@ use super::policy::Condition;
 use super::tests::{healthy, keep_group_count};
 use super::{Action, Decision, Health, Hold, Policy, Timers, forecast, schedule};
 use crate::catalog::{
-    Catalog, Command, NodeChange, PlanCommand, RegisterNode, ScaleGroups, StorageUuid,
+    Catalog, ChangeId, ChangeReplicas, Command, NodeChange, PlanCommand, RegisterNode, ScaleGroups,
+    StorageUuid,
 };
 use crate::controller::next_change;
 use crate::planner::{self, PlannerLimits, Weights};
@@ -158,7 +159,7 @@ fn a_repair_does_not_wait_for_a_leader_that_sends_a_replica_for_balancing() {
     cluster.health.leaders = led.map(|it| (it.id, NodeId(1))).collect();
     let groups = Vec::from_iter(cluster.health.leaders.keys().copied());
     cluster.join(13..=15);
-    let change = |at: usize| crate::catalog::ChangeReplicas {
+    let change = |at: usize| ChangeReplicas {
         group: groups[at],
         to: Some(NodeId(13 + at as u32)),
         from: None,
@@ -185,8 +186,9 @@ fn the_cluster_wide_limits_apply_if_they_are_set_and_are_named() {
     (cluster.limits.moves, cluster.limits.replica_changes) = (3, 2);
     let mut lost = cluster.clone();
     lost.set_dead(|node| node % 3 == 0);
-    for mut changing in [lost, cluster.clone().with_returning_zone()] {
-        assert_eq!(changing.start_wave().len(), 2);
+    // Balancing leaves a slot for repairs.
+    for (mut changing, count) in [(lost, 2), (cluster.clone().with_returning_zone(), 1)] {
+        assert_eq!(changing.start_wave().len(), count);
         let holds = changing.holds();
         assert!(holds.contains(&Hold::Limit("balance.replica_changes")));
     }
@@ -233,7 +235,67 @@ fn replicas_move_if_the_new_groups_are_blocked_or_not_planned() {
     let plan = forecast(&cluster.catalog, &cluster.health, manual).steps;
     assert!(plan.new_groups.is_empty() && !plan.replicas.is_empty());
     cluster.health.unready.insert(GroupId(1));
+    assert!(receivers(&cluster.start_wave()).len() >= 4);
+}
+
+#[test]
+fn a_new_leader_starts_few_copies_until_it_knows_their_sizes() {
+    let mut returning = ZonedCluster::new(12, 24).with_returning_zone();
+    returning.health.awaits_sizes = true;
+    assert_eq!(returning.start_wave().len(), 2);
+    assert!(returning.holds().contains(&Hold::AwaitsReports));
+    let mut growing = ZonedCluster::new(12, 24);
+    growing.join(13..=24);
+    growing.start_wave();
+    (growing.catalog, growing.health.awaits_sizes) = (settled(&growing.catalog), true);
+    growing.start_wave();
+    assert_eq!(growing.catalog.pending().moves.len(), 2);
+}
+
+#[test]
+fn a_repair_uses_another_zone_while_balancing_occupies_its_own() {
+    let mut cluster = ZonedCluster::new(6, 12);
+    cluster.join(7..=9);
+    keep_group_count(&mut cluster.catalog);
+    let lacks = |node| {
+        let mut groups = cluster.catalog.groups();
+        groups
+            .find(|it| it.replica_on(NodeId(node)).is_none())
+            .unwrap()
+            .id
+    };
+    let copy = ChangeReplicas {
+        group: lacks(3),
+        to: Some(NodeId(3)),
+        from: Some(NodeId(6)),
+    };
+    cluster.apply(Command::ChangeReplicas(copy));
+    cluster.start_wave();
+    assert!(cluster.catalog.pending().replicas.len() >= 3);
+    cluster.set_dead(|node| node == 4 || node == 7);
+    cluster.limits.replica_changes_per_node = 1;
     assert!(!receivers(&cluster.start_wave()).is_empty());
+}
+
+#[test]
+fn the_rollback_of_any_step_ends_a_plan() {
+    let mut cluster = ZonedCluster::new(12, 48);
+    cluster.join(13..=18);
+    cluster.limits.is_auto = false;
+    let plan = forecast(&cluster.catalog, &cluster.health, cluster.limits).steps;
+    let first = plan.replicas[0].group;
+    cluster.apply(Command::Plans(PlanCommand::Apply(
+        cluster.catalog.epoch(),
+        plan,
+    )));
+    cluster.start_wave();
+    let mut changes = cluster.catalog.pending().replicas.into_iter();
+    let (group, change) = changes.find(|(group, _)| *group != first).unwrap();
+    let number = change.number;
+    cluster.apply(Command::UndoReplicas(ChangeId { group, number }));
+    assert!(cluster.catalog.applied_plan().is_some());
+    cluster.start_wave();
+    assert!(cluster.catalog.applied_plan().is_none());
 }
 
 #[test]
@@ -304,6 +366,10 @@ fn surplus_groups_are_emptied_together_and_each_vnode_moves_once() {
     assert_eq!(first.iter().filter(is_removal).count(), 12);
     assert!(cluster.catalog.pending().moves.len() >= 4);
     cluster.catalog = settled(&cluster.catalog);
+    let mut paused = cluster.clone();
+    paused.apply(Command::Pause(true));
+    paused.start_wave();
+    assert_eq!(paused.catalog.pending().moves.len(), 2);
     for command in cluster.converge().concat() {
         assert!(!matches!(command, Command::BeginMove(it) if it.to.0 > 12));
     }

@@ -24,6 +24,8 @@ pub(crate) struct Health {
     pub(crate) reporting: BTreeSet<NodeId>,
     /// Whether this leader is new, and a node has neither reported to it nor become silent.
     pub(crate) awaits_reports: bool,
+    /// Whether this leader is too new to know the sizes of all vnodes, without which every copy seems to fit.
+    pub(crate) awaits_sizes: bool,
     pub(crate) impaired: BTreeMap<NodeId, NodeImpairment>,
     /// The nodes whose disk has recently filled up while they received a replica.
     pub(crate) overflowed: BTreeSet<NodeId>,

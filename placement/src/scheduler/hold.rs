@@ -241,7 +241,7 @@ impl Decision {
                 "caucus rebalance apply"
             }
             (Hold::Limit(setting), _) => {
-                return format!("set {setting} to 0 for limits per node only");
+                return format!("remove {setting} from the configuration, and restart the nodes");
             }
             (Hold::AppliedPlan(_), _) => "caucus rebalance history",
             (Hold::AutoDisabled, Policy::Splits) => "caucus split PREFIX",

@@ -31,7 +31,9 @@ pub(crate) use hold::Hold;
 pub(crate) use policy::{Action, Policy, Proposal};
 pub(crate) use repair::{abort_disputed_move, repair, repairs};
 pub(crate) use shrink::shrink;
-pub(crate) use slots::{CopySlots, REPAIR_SLOTS};
+pub(crate) use slots::CopySlots;
+#[cfg(test)]
+pub(crate) use slots::REPAIR_SLOTS;
 pub(crate) use space::DiskReserves;
 pub(crate) use timers::Timers;
 

@@ -152,12 +152,13 @@ impl Policy {
         };
         use StoppedBy::{Nothing, Pause, PauseOrSetting};
         const MOVING: &[Condition] = &[ReplicaChange, RuleChange];
+        // Lasting conditions come first, because replica moves yield to groups that wait only for a replica change.
         const ADDING: &[Condition] = &[
-            ReplicaChange,
+            GroupUnready,
+            GroupRemoval,
             RuleChange,
             GroupStart,
-            GroupRemoval,
-            GroupUnready,
+            ReplicaChange,
         ];
         const REMOVING: &[Condition] = &[ReplicaChange, RuleChange, GroupStart, GroupUnready];
         const PLACING: &[Condition] = &[Move, GroupStart, NodeDown];

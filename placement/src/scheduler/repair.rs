@@ -1,11 +1,11 @@
 //! Plans the replacement of replicas on draining or dead nodes, and new replicas for under-replicated groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_api::placement::plan_status::PlanOrigin;
 use caucus_ring::{FormatLevel, Group, GroupId, GroupState, NodeId, PendingChanges};
 
-use super::{CopySlots, Health, Hold, REPAIR_SLOTS};
+use super::{CopySlots, Health, Hold};
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, MoveStep};
 use crate::planner::{PlannerLimits, replica_counts};
 
@@ -77,6 +77,8 @@ pub(crate) fn repairs<'a>(
         )
     });
     let counts = replica_counts(catalog, &pending);
+    // A repair needs a slot on two nodes at once, so less urgent changes must not take each slot as it becomes free.
+    let mut awaited = BTreeSet::new();
     let changes = lacking.into_iter().filter_map(move |candidate| {
         let spare = health.spare_nodes(catalog, &pending, &candidate.group, candidate.from);
         let spare = spare.into_iter().filter(|(_, hold)| hold.is_none());
@@ -90,16 +92,14 @@ pub(crate) fn repairs<'a>(
             to: Some(to),
             from: candidate.from,
         };
-        // A second snapshot for the same node would exceed the rate at which one sender loads it.
-        let extra = if slots.can_receive(to) {
-            REPAIR_SLOTS
-        } else {
-            0
-        };
-        Some((
-            Command::ChangeReplicas(change),
-            slots.change_hold(&change, extra),
-        ))
+        let mut hold = slots.repair_hold(&change);
+        let mut nodes = slots.leader(change.group).into_iter().chain([to]);
+        match (candidate.live < candidate.group.replicas.len(), hold) {
+            (true, Some(Hold::NodeLimit(..))) => awaited.extend(nodes),
+            (false, None) if nodes.any(|it| awaited.contains(&it)) => hold = Some(Hold::Priority),
+            _ => {}
+        }
+        Some((Command::ChangeReplicas(change), hold))
     });
     rollbacks.into_iter().chain(changes)
 }
@@ -182,11 +182,10 @@ fn place(
     });
     let (best_rank, fewest, best) = ranked.clone().min()?;
     let is_urgent = from.is_none() || candidate.live < replicas.len();
-    let has_few_running = slots.changes < CONCURRENT_REPAIRS_MIN;
     let free = ranked.filter(|(.., node)| slots.can_receive(*node)).min();
     let free = free.filter(|&(rank, count, _)| match rank == best_rank {
-        true => is_urgent || has_few_running || count <= fewest + 1,
-        false => is_urgent && has_few_running,
+        true => is_urgent || slots.changes < CONCURRENT_REPAIRS_MIN || count <= fewest + 1,
+        false => is_urgent && slots.repairs < CONCURRENT_REPAIRS_MIN,
     });
     Some(free.map_or(best, |(.., node)| node))
 }

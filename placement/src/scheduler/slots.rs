@@ -17,6 +17,8 @@ use crate::planner::PlannerLimits;
 
 /// The slots of a node beyond its limit that only repairs may take, so that balancing cannot delay them.
 pub(crate) const REPAIR_SLOTS: usize = 1;
+/// The cluster's concurrent copies of each kind while their sizes are unknown, and its moves for group removals during a pause.
+pub(super) const CAUTIOUS_COPIES_MAX: usize = 2;
 
 #[derive(Default)]
 struct NodeCounts(BTreeMap<NodeId, usize>);
@@ -40,6 +42,8 @@ pub(crate) struct CopySlots<'a> {
     limits: PlannerLimits,
     /// The number of running membership changes.
     pub(super) changes: usize,
+    /// Those of them that do not replace a replica on a live node.
+    pub(super) repairs: usize,
     sending: NodeCounts,
     receiving: NodeCounts,
     moves: usize,
@@ -62,6 +66,7 @@ impl<'a> CopySlots<'a> {
             health,
             limits,
             changes: 0,
+            repairs: 0,
             sending: NodeCounts::default(),
             receiving: NodeCounts::default(),
             moves: 0,
@@ -78,6 +83,7 @@ impl<'a> CopySlots<'a> {
             let has_quorum = health.has_quorum(group) && !health.without_quorum.contains(&group.id);
             if has_quorum && to.is_none_or(|node| health.is_live(node)) {
                 slots.changes += 1;
+                slots.repairs += usize::from(from.is_none_or(|node| !health.is_live(node)));
                 slots.sending.add(to.and(slots.leader(group.id)));
                 slots.receiving.add(to.or(from));
             }
@@ -95,7 +101,7 @@ impl<'a> CopySlots<'a> {
     }
 
     /// Returns the node of a group's leader. The preferred leader stands in for one that has not reported.
-    fn leader(&self, id: GroupId) -> Option<NodeId> {
+    pub(super) fn leader(&self, id: GroupId) -> Option<NodeId> {
         if id == GroupId::PLACEMENT {
             return self.health.oracle;
         }
@@ -129,10 +135,25 @@ impl<'a> CopySlots<'a> {
         self.moving_groups.get(&group) == Some(&true)
     }
 
-    /// Returns the limit that a membership change would exceed, if each node has `extra` more slots.
-    pub(crate) fn change_hold(&self, change: &ChangeReplicas, extra: usize) -> Option<Hold> {
-        if self.changes >= self.limits.replica_changes {
+    /// Returns the limit that a repair, a drain or a rebuild would exceed.
+    pub(crate) fn repair_hold(&self, change: &ChangeReplicas) -> Option<Hold> {
+        // A second snapshot for the same node would exceed the rate at which one sender loads it.
+        let busy = change.to.filter(|node| !self.can_receive(*node));
+        let busy = busy.map(|node| Hold::NodeLimit(node, "balance.replica_changes_per_node"));
+        self.change_hold(change, REPAIR_SLOTS).or(busy)
+    }
+
+    /// Returns the limit that a membership change would exceed. Only a change with `extra` slots may take the cluster's last one.
+    pub(super) fn change_hold(&self, change: &ChangeReplicas, extra: usize) -> Option<Hold> {
+        let shared = self
+            .limits
+            .replica_changes
+            .saturating_sub(REPAIR_SLOTS - extra);
+        if self.changes >= shared.max(1) {
             return Some(Hold::Limit("balance.replica_changes"));
+        }
+        if self.health.awaits_sizes && self.changes >= CAUTIOUS_COPIES_MAX {
+            return Some(Hold::AwaitsReports);
         }
         if self.is_changing(change.group) {
             return Some(Hold::Waits(Condition::ReplicaChange));
@@ -162,6 +183,9 @@ impl<'a> CopySlots<'a> {
         }
         if self.moves >= self.limits.moves {
             return Some(Hold::Limit("balance.moves"));
+        }
+        if self.health.awaits_sizes && self.moves >= CAUTIOUS_COPIES_MAX {
+            return Some(Hold::AwaitsReports);
         }
         let mut nodes = self.nodes_of_move(from, to).into_iter();
         let full = nodes.find(|node| self.moving.of(*node) >= self.limits.moves_per_node);

@@ -7,19 +7,19 @@ use caucus_accounts::{Change, ChangeEnvelope, FollowCommand, FollowEnvelope};
 use caucus_api::placement::error::Code;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
-    Activate, Activated, FollowMap, Leads, LeavingNode, MoveReplica, Operate, Report, Request,
-    leaving_node,
+    Activate, Activated, FollowMap, Leads, LeavingNode, MoveReplica, Operate, Register, Report,
+    Request, leaving_node,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{PlacementClient, PlacementError};
 use caucus_engine::memory::MemoryEngine;
-use caucus_ring::{GroupId, GroupState};
+use caucus_ring::{FormatLevel, GroupId, GroupState};
 use prost::Message as _;
 
 use super::cluster::{
     LIMIT, PlacementTestNode, call_placement, client, leader, map_at, peers, register, start,
 };
-use crate::catalog::Refusal;
+use crate::catalog::{Command, Refusal};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_becomes_a_cluster() {
@@ -231,6 +231,51 @@ async fn an_early_removal_of_a_dead_node_reports_its_silence() {
     };
     assert_eq!(result.refusal, "node_alive");
     assert!(result.detail.contains("has been silent"), "{result:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_drains_leave_enough_nodes_for_a_raised_factor() {
+    let members = start(&[MemoryEngine::new()], 1).await;
+    let (client, member) = (client(&members), &members[&1]);
+    register(&client, &members, 1).await;
+    map_at(&client, &member.addr, |map| map.has_owners()).await;
+    member.placement.pause(true);
+    for node in 4..=6 {
+        let body = PlacementRequestBody::Register(Register {
+            node,
+            storage_id: vec![node as u8; 16].into(),
+            peer_addr: format!("127.0.0.1:{node}"),
+            client_addr: format!("n{node}:2"),
+            shard: true,
+            level: FormatLevel::LATEST.number(),
+            ..Register::default()
+        });
+        call_placement(&client, body).await;
+    }
+    let raise = Command::RaiseLevel(FormatLevel::LATEST.number());
+    for command in [raise, Command::SetReplication(3)] {
+        let proposed = member.placement.try_propose(&command).await;
+        assert!(matches!(proposed, Ok(Ok(_))), "{command:?}: {proposed:?}");
+    }
+    let drain = async |node| {
+        let report = Report {
+            node,
+            ..Report::default()
+        };
+        call_placement(&client, PlacementRequestBody::Report(report)).await;
+        let operation = Some(Operation::Node(LeavingNode {
+            node,
+            change: leaving_node::Change::Drain.into(),
+            ..LeavingNode::default()
+        }));
+        match member.placement.operate(Operate { operation }).await {
+            Ok(PlacementResponseBody::OperationResult(result)) => result.refusal,
+            other => panic!("{other:?}"),
+        }
+    };
+    let mut refusals = <[String; 2]>::from(tokio::join!(drain(5), drain(6)));
+    refusals.sort();
+    assert_eq!(refusals, ["", "too_few_nodes"]);
 }
 
 /// In this cluster of level 1, the catalog's own refusal would name a lower level than 13.

@@ -138,10 +138,7 @@ impl Host {
 
     /// Returns the node's rate limit for copies other than snapshots. All returned values share one budget.
     pub fn copy_rate(&self, bytes_per_second: u64) -> CopyRate {
-        CopyRate {
-            node: self.snapshot_rate.clone(),
-            bytes_per_second,
-        }
+        CopyRate::new(self.snapshot_rate.clone(), bytes_per_second)
     }
 
     /// Returns the replicas that have data on this node, running or not.

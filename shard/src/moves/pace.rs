@@ -54,8 +54,8 @@ pub(super) struct CopyPace {
     last_pass: Option<Duration>,
     /// Whether the copy was behind before the current pass.
     was_behind: bool,
-    /// Whether the previous pass was small. The next one must be quick, so it does not queue behind the node's other copies.
-    pub(super) is_finishing: bool,
+    /// The bytes that this pass may still send without queueing behind the node's other copies. A last pass must be quick.
+    pub(super) unqueued_bytes: usize,
 }
 
 impl CopyPace {
@@ -69,7 +69,7 @@ impl CopyPace {
             pass_begun: None,
             last_pass: None,
             was_behind: is_behind,
-            is_finishing: false,
+            unqueued_bytes: 0,
         }
     }
 

@@ -330,7 +330,7 @@ impl<'a> Sender<'a> {
         loop {
             if let Some(pace) = &mut self.pace {
                 pace.begin_pass(number == 0 && !is_repeated);
-                pace.is_finishing = before <= LAST_BYTES;
+                pace.unqueued_bytes = if before <= LAST_BYTES { LAST_BYTES } else { 0 };
             }
             let bytes;
             (copy, bytes) = self
@@ -513,8 +513,9 @@ impl<'a> Sender<'a> {
         self.arrived(ahead - 1).await?;
         if let Some(pace) = &mut self.pace {
             pace.wait(self.mover.rate.duration(bytes as usize)).await;
-            if !pace.is_finishing {
-                self.mover.rate.admit(bytes as usize).await;
+            match pace.unqueued_bytes.checked_sub(bytes as usize) {
+                Some(rest) => pace.unqueued_bytes = rest,
+                None => self.mover.rate.admit(bytes as usize).await,
             }
         }
         let (txns, to) = (self.mover.txns.clone(), self.known.to.0);

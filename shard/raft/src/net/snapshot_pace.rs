@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use metrics::Counter;
 use tokio::time::Instant;
 
@@ -12,41 +13,63 @@ const BURST: Duration = Duration::from_millis(50);
 /// The interval of the progress line in the log.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// The limit that all snapshots sent by a node share. Other copies take their part of it through a [`CopyRate`].
-#[derive(Debug)]
+/// The limit that all snapshots sent by a node share. Other copies have their own limit, a [`CopyRate`]. Both kinds together
+/// stay within the higher of the two limits.
+#[derive(Debug, Default)]
 pub(crate) struct RateLimit {
     /// Zero is no limit.
     bytes_per_second: u64,
-    /// The time at which the rate limit will have covered all admitted bytes.
-    paid_at: Mutex<Option<Instant>>,
-    /// The same time for the other copies alone, under their own limit.
+    others_bytes_per_second: AtomicU64,
+    /// For each budget, the time at which its rate will have covered all admitted bytes.
+    snapshots_paid_at: Mutex<Option<Instant>>,
     others_paid_at: Mutex<Option<Instant>>,
+    total_paid_at: Mutex<Option<Instant>>,
 }
 
 impl RateLimit {
     pub(crate) fn new(bytes_per_second: u64) -> RateLimit {
         RateLimit {
             bytes_per_second,
-            paid_at: Mutex::new(None),
-            others_paid_at: Mutex::new(None),
+            ..RateLimit::default()
         }
     }
 
-    /// Waits until `bytes` may be sent. Callers are admitted in order.
+    /// Waits until `bytes` of a snapshot may be sent. Callers are admitted in order.
     pub(super) async fn admit(&self, bytes: usize) {
-        admit(&self.paid_at, bytes, self.bytes_per_second).await;
+        admit(&self.snapshots_paid_at, bytes, self.bytes_per_second).await;
+        self.admit_to_total(bytes).await;
+    }
+
+    async fn admit_to_total(&self, bytes: usize) {
+        if self.bytes_per_second > 0 {
+            let others = self.others_bytes_per_second.load(Ordering::Relaxed);
+            admit(
+                &self.total_paid_at,
+                bytes,
+                others.max(self.bytes_per_second),
+            )
+            .await;
+        }
     }
 }
 
-/// The limit that a node's copies other than snapshots share. Together with the snapshots, they stay within the higher of
-/// the two limits.
+/// The limit that a node's copies other than snapshots share.
 #[derive(Debug)]
 pub struct CopyRate {
-    pub(crate) node: Arc<RateLimit>,
-    pub(crate) bytes_per_second: u64,
+    node: Arc<RateLimit>,
+    bytes_per_second: u64,
 }
 
 impl CopyRate {
+    pub(crate) fn new(node: Arc<RateLimit>, bytes_per_second: u64) -> CopyRate {
+        let others = &node.others_bytes_per_second;
+        others.store(bytes_per_second, Ordering::Relaxed);
+        CopyRate {
+            node,
+            bytes_per_second,
+        }
+    }
+
     /// Returns the time that `bytes` take at this rate.
     pub fn duration(&self, bytes: usize) -> Duration {
         cost(bytes, self.bytes_per_second)
@@ -54,12 +77,8 @@ impl CopyRate {
 
     /// Waits until `bytes` may be sent. Callers are admitted in order.
     pub async fn admit(&self, bytes: usize) {
-        let node = &self.node;
-        admit(&node.others_paid_at, bytes, self.bytes_per_second).await;
-        if node.bytes_per_second > 0 {
-            let total = node.bytes_per_second.max(self.bytes_per_second);
-            admit(&node.paid_at, bytes, total).await;
-        }
+        admit(&self.node.others_paid_at, bytes, self.bytes_per_second).await;
+        self.node.admit_to_total(bytes).await;
     }
 }
 
@@ -165,10 +184,7 @@ mod tests {
             Instant::now(),
         );
         let copy = || async {
-            let rate = CopyRate {
-                node: node.clone(),
-                bytes_per_second: move_rate << 20,
-            };
+            let rate = CopyRate::new(node.clone(), move_rate << 20);
             for _ in 0..64 {
                 rate.admit(64 << 10).await;
             }
@@ -188,5 +204,6 @@ mod tests {
         assert_eq!(seconds(1, 0, 100).await, 8);
         assert_eq!(seconds(1, 1, 4).await, 12);
         assert_eq!(seconds(4, 1, 0).await, 2);
+        assert_eq!(seconds(4, 1, 3).await, 3);
     }
 }

@@ -36,6 +36,7 @@ impl Config {
             }
         }
         warnings.extend(self.idempotency.rate_warning());
+        warnings.extend(self.cluster_wide_limits());
         warnings.extend(self.unused_settings());
         warnings.extend(self.tls.pipes().into_iter().map(|field| {
             format!("{field}: the file is a pipe, so its port reloads neither certificates nor revocation lists")
@@ -53,6 +54,20 @@ impl Config {
             );
         }
         warnings
+    }
+
+    /// Returns a warning for each cluster-wide limit of copies. Files that were copied from release 0.5.0 set both.
+    fn cluster_wide_limits(&self) -> impl Iterator<Item = String> {
+        let limits = [
+            ("balance.moves", self.balance.moves),
+            ("balance.replica_changes", self.balance.replica_changes),
+        ];
+        limits.into_iter().filter(|it| it.1 > 0).map(|(field, limit)| {
+            format!(
+                "{field}: the whole cluster is limited to {limit}, in addition to {field}_per_node; \
+                 remove this setting so that more nodes rebalance faster"
+            )
+        })
     }
 
     /// Returns each disabled feature: the name prefixes of its settings, and the reason.
@@ -158,6 +173,8 @@ mod tests {
             ("traces.one_in=9", "traces.endpoint=http://h"),
             ("traces.endpoint=http://a:b@h", "traces.endpoint=http://h/@"),
             ("idempotency.keys_max=100000", "idempotency.keys_max=-1"),
+            ("balance.moves=2", "balance.moves=0"),
+            ("balance.replica_changes=8", "balance.replica_changes=0"),
             ("log.filter=", "log.filter=off"),
         ] {
             assert_eq!(warned_fields(setting), setting.split('=').next().unwrap());
