@@ -268,7 +268,8 @@ fn failure_of(cluster: &CatalogCluster, step: ChangeReplicas) -> Option<PlanStat
 
 fn is_rolled_back(cluster: &CatalogCluster, step: ChangeReplicas) -> bool {
     let change = cluster.pending.replicas.get(&step.group);
-    let leaves = change.and_then(|it| cluster.group(step.group)?.replica(it.leaves?));
+    let group = change.and_then(|_| cluster.group(step.group));
+    let leaves = change.and_then(|it| group.as_ref()?.replica(it.leaves?));
     leaves.is_some_and(|it| Some(it.node) == step.to && !it.role.votes())
 }
 

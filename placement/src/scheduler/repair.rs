@@ -63,30 +63,32 @@ pub(crate) fn repairs<'a>(
         .iter()
         .filter_map(|it| rollback(catalog, it, &pending, health));
     let rollbacks = Vec::from_iter(rollbacks.map(|command| (command, None)));
-    let mut lacking = Vec::from_iter(
-        groups
-            .iter()
-            .filter_map(|it| candidate(catalog, it, &pending, health)),
-    );
-    lacking.sort_by_cached_key(|it| {
-        (
-            it.waits,
-            it.live,
-            slots.sent_by_leader(it.group.id),
-            it.group.id,
-        )
-    });
+    let lacking = groups
+        .iter()
+        .filter_map(|it| candidate(catalog, it, &pending, health));
+    let mut lacking = Vec::from_iter(lacking);
+    let sent = |it: &RepairCandidate| slots.sent_by_leader(it.group.id);
+    lacking.sort_by_cached_key(|it| (it.waits, it.live, sent(it), it.group.id));
     let counts = replica_counts(catalog, &pending);
+    let shares = health.final_shares(catalog);
     // A repair needs a slot on two nodes at once, so less urgent changes must not take each slot as it becomes free.
     let mut awaited = BTreeSet::new();
     let changes = lacking.into_iter().filter_map(move |candidate| {
         let spare = health.spare_nodes(catalog, &pending, &candidate.group, candidate.from);
         let spare = spare.into_iter().filter(|(_, hold)| hold.is_none());
         let spare = spare.map(|(node, _)| (node, counts.get(&node).copied().unwrap_or(0)));
+        let mut spare = BTreeMap::from_iter(spare);
         let heir = candidate
             .from
             .and_then(|it| pending.heirs.get(&it).copied());
-        let to = place(catalog, &candidate, heir, &spare.collect(), &slots)?;
+        // The running nodes of a zone that is partly down take at most twice their final share, if the group has a choice.
+        let has_room = |node: &NodeId, count: usize| {
+            Some(*node) == heir || shares.get(node).is_none_or(|share| count < 2 * share)
+        };
+        if spare.iter().any(|(node, count)| has_room(node, *count)) {
+            spare.retain(|node, count| has_room(node, *count));
+        }
+        let to = place(catalog, &candidate, heir, &spare, &slots)?;
         let change = ChangeReplicas {
             group: candidate.group.id,
             to: Some(to),

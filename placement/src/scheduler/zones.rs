@@ -42,18 +42,25 @@ impl Health {
             return None;
         };
         let to = change.to.filter(|_| change.group != GroupId::PLACEMENT)?;
-        let all = zones(catalog);
-        let zone = all.iter().find(|zone| zone.contains(&to))?;
-        if !self.is_partly_down(zone) || !self.timers.awaits_zone(zone[0]) {
-            return None;
-        }
+        let share = *self.final_shares(catalog).get(&to)?;
         let counts = planner::replica_counts(catalog, &catalog.pending());
-        let share = counts
-            .values()
-            .sum::<usize>()
-            .div_ceil(all.len() * zone.len());
-        let held = counts.get(&to).copied().unwrap_or(0);
-        (held >= share).then_some(Hold::ZonePartlyDown(to))
+        (counts.get(&to).copied().unwrap_or(0) >= share).then_some(Hold::ZonePartlyDown(to))
+    }
+
+    /// Returns the final number of replicas of each node whose zone is partly down, and still has time to return in full.
+    pub(super) fn final_shares(&self, catalog: &Catalog) -> BTreeMap<NodeId, usize> {
+        let (all, mut shares) = (zones(catalog), BTreeMap::new());
+        for zone in &all {
+            if self.is_partly_down(zone) && self.timers.awaits_zone(zone[0]) {
+                let counts = planner::replica_counts(catalog, &catalog.pending());
+                let share = counts
+                    .values()
+                    .sum::<usize>()
+                    .div_ceil(all.len() * zone.len());
+                shares.extend(zone.iter().map(|node| (*node, share)));
+            }
+        }
+        shares
     }
 }
 
@@ -66,8 +73,8 @@ mod tests {
     use super::*;
     use crate::planner::PlannerLimits;
     use crate::scheduler::forecast::settled;
-    use crate::scheduler::schedule;
     use crate::scheduler::tests::next_of;
+    use crate::scheduler::{repair, schedule};
 
     const ZONE: [NodeId; 4] = [NodeId(3), NodeId(6), NodeId(9), NodeId(12)];
 
@@ -114,6 +121,21 @@ mod tests {
         assert_eq!(counts_at(10, &mut catalog, &mut health), [3, 3, 0, 0]);
         health.usable.extend(ZONE);
         assert_eq!(counts_at(20, &mut catalog, &mut health), [3; 4]);
+    }
+
+    #[test]
+    fn repairs_give_the_only_running_node_of_a_zone_at_most_twice_its_final_share() {
+        let (mut catalog, mut health) = after_outage();
+        health.usable.extend(ZONE);
+        assert_eq!(counts_at(0, &mut catalog, &mut health), [3; 4]);
+        health.dead.extend(&ZONE[1..]);
+        health.usable = &health.usable - &health.dead;
+        counts_at(10, &mut catalog, &mut health);
+        while let Some(command) = repair(&catalog, &health, PlannerLimits::default()) {
+            catalog.apply(command).answer.unwrap();
+            catalog = settled(&catalog);
+        }
+        assert_eq!(counts_at(20, &mut catalog, &mut health), [6, 0, 0, 0]);
     }
 
     #[test]
