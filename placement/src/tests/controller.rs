@@ -443,8 +443,12 @@ fn corrupt_replicas_are_rebuilt_within_the_limit_of_changes() {
         assert!(matches!(command, Command::Rebuild(_)), "{command:?}");
         catalog.apply(command).answer.unwrap();
     }
-    let limit = PlannerLimits::default().replica_changes_per_node + crate::scheduler::REPAIR_SLOTS;
-    assert_eq!(catalog.pending().replicas.len(), limit);
+    let limits = PlannerLimits::default();
+    let running = catalog.pending().replicas.len();
+    assert_eq!(running, limits.replica_changes_per_node);
+    let (_, decisions) = crate::controller::next_change(&catalog, &health, limits);
+    let names_limit = |why: String| why.ends_with("balance.replica_changes_per_node");
+    assert!(decisions.iter().any(|it| names_limit(it.explain().why)));
 }
 
 /// A replica on the new node would keep it from replacing the old one.

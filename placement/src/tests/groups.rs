@@ -240,7 +240,7 @@ async fn concurrent_drains_leave_enough_nodes_for_a_raised_factor() {
     register(&client, &members, 1).await;
     map_at(&client, &member.addr, |map| map.has_owners()).await;
     member.placement.pause(true);
-    for node in 4..=6 {
+    for node in 4..=8 {
         let body = PlacementRequestBody::Register(Register {
             node,
             storage_id: vec![node as u8; 16].into(),
@@ -253,7 +253,7 @@ async fn concurrent_drains_leave_enough_nodes_for_a_raised_factor() {
         call_placement(&client, body).await;
     }
     let raise = Command::RaiseLevel(FormatLevel::LATEST.number());
-    for command in [raise, Command::SetReplication(3)] {
+    for command in [raise, Command::SetReplication(5)] {
         let proposed = member.placement.try_propose(&command).await;
         assert!(matches!(proposed, Ok(Ok(_))), "{command:?}: {proposed:?}");
     }
