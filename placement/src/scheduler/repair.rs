@@ -24,6 +24,13 @@ struct RepairCandidate {
     waits: bool,
 }
 
+impl RepairCandidate {
+    /// Whether the group lacks a live replica, unlike the healthy group of a drain.
+    fn is_urgent(&self) -> bool {
+        self.from.is_none() || self.live < self.group.replicas.len()
+    }
+}
+
 /// Aborts a move that would delete keys from all replicas of a disputed group, unless an operator has started it directly.
 /// Below format level 13, the catalog does not record who has started a move.
 pub(crate) fn abort_disputed_move(catalog: &Catalog, health: &Health) -> Option<Command> {
@@ -85,7 +92,8 @@ pub(crate) fn repairs<'a>(
         let has_room = |node: &NodeId, count: usize| {
             Some(*node) == heir || shares.get(node).is_none_or(|share| count < 2 * share)
         };
-        if spare.iter().any(|(node, count)| has_room(node, *count)) {
+        let is_limited = candidate.is_urgent() && candidate.group.id != GroupId::PLACEMENT;
+        if is_limited && spare.iter().any(|(node, count)| has_room(node, *count)) {
             spare.retain(|node, count| has_room(node, *count));
         }
         let to = place(catalog, &candidate, heir, &spare, &slots)?;
@@ -96,7 +104,7 @@ pub(crate) fn repairs<'a>(
         };
         let mut hold = slots.repair_hold(&change);
         let mut nodes = slots.leader(change.group).into_iter().chain([to]);
-        match (candidate.live < candidate.group.replicas.len(), hold) {
+        match (candidate.is_urgent(), hold) {
             (true, Some(Hold::NodeLimit(..))) => awaited.extend(nodes),
             (false, None) if nodes.any(|it| awaited.contains(&it)) => hold = Some(Hold::Priority),
             _ => {}
@@ -183,7 +191,7 @@ fn place(
         Some(((Some(node) != heir, neighbors), count, node))
     });
     let (best_rank, fewest, best) = ranked.clone().min()?;
-    let is_urgent = from.is_none() || candidate.live < replicas.len();
+    let is_urgent = candidate.is_urgent();
     let free = ranked.filter(|(.., node)| slots.can_receive(*node)).min();
     let free = free.filter(|&(rank, count, _)| match rank == best_rank {
         true => is_urgent || slots.changes < CONCURRENT_REPAIRS_MIN || count <= fewest + 1,

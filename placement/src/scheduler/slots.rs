@@ -1,4 +1,4 @@
-//! The limits on concurrent copies. They apply to each node, so a larger cluster runs more copies.
+//! The limits per node on concurrent copies, under which a larger cluster runs more copies.
 //!
 //! | change | nodes whose slots it takes |
 //! |---|---|

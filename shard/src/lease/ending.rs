@@ -397,6 +397,15 @@ mod tests {
     }
 
     #[test]
+    fn a_guarded_revocation_has_the_precedence_of_its_lease() {
+        let begin = super::step(super::LeaseStepKind::Begin, 7, 50);
+        let grants = [vec![begin], Vec::new()].map(|operations| {
+            crate::write::seniority::ended_grant(&super::unless_ending((7, 50), operations))
+        });
+        assert_eq!(grants, [Some(50), None]);
+    }
+
+    #[test]
     fn a_stale_id_of_a_later_step_has_an_unknown_outcome() {
         assert!(super::later_step_failure(super::Failure::Expired).is_unknown());
     }

@@ -17,8 +17,12 @@ const GENERATION_REQUESTS_MAX: usize = 4096;
 
 /// Returns the revision of a lease's grant, if the transaction is a step in the end of that lease.
 pub(crate) fn ended_grant(tree: &Txn) -> Option<u64> {
-    use LeaseStepKind::{Begin, Close, Drop, End};
-    match &tree.then.first()?.operation {
+    use LeaseStepKind::{Begin, Close, Drop, End, Renew};
+    // A revocation starts with RENEW, as its guard.
+    let is_renewal =
+        |it: &&Option<TxnOp>| matches!(it, Some(TxnOp::Lease(step)) if step.kind() == Renew);
+    let operations = tree.then.iter().map(|it| &it.operation);
+    match operations.take(2).find(|it| !is_renewal(it))? {
         Some(TxnOp::Remove(remove)) if remove.lease != 0 => Some(remove.lease_grant),
         Some(TxnOp::Lease(step)) if matches!(step.kind(), Begin | Close | Drop | End) => {
             Some(step.grant)

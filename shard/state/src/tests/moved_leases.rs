@@ -170,10 +170,12 @@ fn only_the_revocation_that_begins_the_end_of_a_lease_has_an_outcome() {
     };
     let mut home = MoveGroup::new(1, 0..8);
     home.write(10, &lease(SOURCE_LEASE, LeaseStepKind::Grant));
-    for revision in [11, 13] {
-        let first = home.write_at_level(NEW, revision, &revocation(1));
-        assert_eq!(problem(first), None);
-        let second = home.write_at_level(NEW, revision + 1, &revocation(2));
+    let first = home.write_at_level(NEW, 11, &revocation(1));
+    assert_eq!(problem(first), None);
+    for revision in [12, 13] {
+        let second = home.write_at_level(NEW, revision, &revocation(2));
         assert_eq!(problem(second), Some(ProblemKind::LeaseNotFound));
     }
+    let retry = home.write_at_level(NEW, 14, &revocation(1));
+    assert!(matches!(retry, WriteVerdict::Repeated(done) if done.problem.is_none()));
 }
