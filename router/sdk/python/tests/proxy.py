@@ -19,9 +19,12 @@ class Proxy:
         self.faults: deque[Fault] = deque()
         self.delay = 0.0
         """The seconds by which each response is late."""
+        self.requests: list[bytes] = []
+        """The data that clients have sent."""
         self._port = int(target.rpartition(":")[2])
         self._connections: set[asyncio.Task[None]] = set()
         self._streams: set[asyncio.StreamWriter] = set()
+        """The connections that carry a stream or a blocking request."""
         self._silenced: set[asyncio.StreamWriter] = set()
 
     @contextlib.asynccontextmanager
@@ -36,7 +39,7 @@ class Proxy:
                 await asyncio.gather(*self._connections, return_exceptions=True)
 
     def silence(self) -> None:
-        """Discards the further responses on all open streams, without closing their connections."""
+        """Discards the further responses on all open streams and waits, without closing their connections."""
         self._silenced |= self._streams
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -46,13 +49,23 @@ class Proxy:
         with contextlib.closing(client):
             responses, server = await asyncio.open_connection(HOST, self._port)
             with contextlib.closing(server):
-                await asyncio.gather(self._copy(requests, server, deque()), self._copy(responses, client, self.faults))
+                await asyncio.gather(self._copy_requests(requests, server, client), self._copy_responses(responses, client))
 
-    async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, faults: deque[Fault]) -> None:
+    async def _copy_requests(
+        self, reader: asyncio.StreamReader, server: asyncio.StreamWriter, client: asyncio.StreamWriter
+    ) -> None:
         while data := await reader.read(1 << 16):
-            if self.delay and faults is self.faults:
+            self.requests.append(data)
+            if b'"wait":' in data:
+                self._streams.add(client)
+            server.write(data)
+        server.close()
+
+    async def _copy_responses(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while data := await reader.read(1 << 16):
+            if self.delay:
                 await asyncio.sleep(self.delay)
-            fault = faults.popleft() if faults else None
+            fault = self.faults.popleft() if self.faults else None
             if fault == "swallow" or writer in self._silenced:
                 return
             if data.startswith(b"HTTP/") and b"ndjson" in data:

@@ -9,6 +9,8 @@ from urllib.parse import quote
 from caucus._encoding import JSON, Fields, dump, key_bytes, value_body
 
 WAIT_MAX = 3600.0
+RENEWAL_INTERVAL = 30.0
+"""The maximum seconds for which a blocking request relies on one connection. The server sends no heartbeats during a wait."""
 _SHOWN_PATH_MAX = 500
 
 
@@ -23,7 +25,12 @@ class Request:
     body: bytes | None = None
     headers: dict[str, str] = field(default_factory=dict)
     wait_until: float | None = None
-    """The monotonic time until which the server may block. Each attempt sends the remaining seconds as `wait`."""
+    """The monotonic time until which the server may block. Each attempt sends its share as `wait`."""
+    is_queued: bool = False
+    """Whether the wait has a position in a queue, which the server gives up when the wait ends or its connection closes.
+
+    The attempts of such a request overlap. An attempt of any other request blocks for at most `RENEWAL_INTERVAL`.
+    """
     key: bytes | None = None
     """The key whose hint the request follows."""
     is_destructive: bool = False
@@ -57,7 +64,11 @@ class Request:
         return self
 
     def remaining_wait(self) -> float:
-        return 0.0 if self.wait_until is None else min(max(self.wait_until - time.monotonic(), 0.0), WAIT_MAX)
+        return 0.0 if self.wait_until is None else max(self.wait_until - time.monotonic(), 0.0)
+
+    def attempt_wait(self) -> float:
+        """Returns the seconds for which the server may block the next attempt."""
+        return min(self.remaining_wait(), WAIT_MAX if self.is_queued else RENEWAL_INTERVAL)
 
     def target(self) -> str:
         """Returns the encoded path and query. Parameters that are `None` or `False` are omitted."""
@@ -69,7 +80,7 @@ class Request:
         """Returns the body and the headers of the next attempt."""
         if self.json is None:
             return self.body, self.headers
-        wait = {} if self.wait_until is None else {"wait": round(self.remaining_wait(), 3)}
+        wait = {} if self.wait_until is None else {"wait": round(self.attempt_wait(), 3)}
         return dump(self.json | wait), self.headers | {"Content-Type": JSON}
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from collections import Counter
 from contextlib import suppress
 from typing import Any
 
@@ -11,7 +12,14 @@ from caucus._threads import native, start_native
 
 
 class Resolver(AbstractResolver):
-    """Starts one thread per lookup. aiohttp caches the results, and runs at most one lookup per endpoint at a time."""
+    """Starts one thread per lookup. aiohttp caches the results, and runs at most one lookup per endpoint at a time.
+
+    aiohttp tries the next address if a connection fails or takes 250 ms, but a frozen node accepts connections. Each new
+    connection therefore starts at another address: aiohttp rotates a cached result, and this class rotates each later lookup.
+    """
+
+    def __init__(self) -> None:
+        self._lookups = Counter[tuple[str, int]]()
 
     async def resolve(self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET) -> list[ResolveResult]:
         loop = asyncio.get_running_loop()
@@ -33,14 +41,16 @@ class Resolver(AbstractResolver):
             look_up()
         if isinstance(found := await outcome.get(), OSError):
             raise found
+        first = self._lookups[host, port] % max(len(found), 1)
+        self._lookups[host, port] += 1
         flags = socket.AI_NUMERICHOST | socket.AI_NUMERICSERV
         return [
             ResolveResult(hostname=host, host=_host_of(address), port=address[1], family=kind, proto=proto, flags=flags)
-            for kind, _, proto, _, address in found
+            for kind, _, proto, _, address in found[first:] + found[:first]
         ]
 
     async def close(self) -> None:
-        """The resolver has no state."""
+        """The resolver holds no resources."""
 
 
 def _host_of(address: tuple[Any, ...]) -> str:

@@ -11,14 +11,14 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
-from caucus import _clock
+from caucus import _clock, _request
 from caucus._encoding import Fields
 from caucus._hints import REQUEST_TIMEOUT, Hints, Target, number
 from caucus._http import Delivery, Pool, Response
 from caucus._liveness import FRESH, PROBE_TIMEOUT, Liveness
 from caucus._process import pinned_in_children
 from caucus._request import Request
-from caucus._tasks import cancel
+from caucus._tasks import cancel, first_done
 from caucus.errors import CaucusError, LimitError, NotFoundError, RequestTimeoutError, ServerError, TLSError, TransportError
 
 T = TypeVar("T")
@@ -27,6 +27,7 @@ log = logging.getLogger("caucus")
 TIMEOUT_DEFAULT = 10.0
 CONCURRENT_REQUESTS_MAX = 128
 """Further requests wait within their timeout. Keepalives, streams and blocking requests are exempt."""
+_OPEN_WAITS_MAX = 2
 _PAUSE_MIN = 0.1
 _PAUSE_MAX = 2.0
 _SERVER_TIMEOUT_MAX = 60.0
@@ -159,8 +160,9 @@ class Transport:
                     return await self._hinted_attempt(hinted, request, read, remaining)
                 if unknown and request.is_destructive and not await self._records_responses(endpoint, deadline):
                     break
-                seconds = min(deadline - time.monotonic(), _attempt_timeout(self.timeout) + request.remaining_wait())
-                return await self._attempt(endpoint, request, read, seconds)
+                if request.is_queued:
+                    return await self._renewed_attempt(endpoint, request, read, deadline)
+                return await self._attempt(endpoint, request, read, self._attempt_seconds(request, deadline))
             except CaucusError as error:
                 unknown = error if error.outcome == "unknown" else unknown
                 error.outcome = "unknown" if unknown else "not_applied"
@@ -191,6 +193,46 @@ class Transport:
                 log.debug("%s; retrying in %.2f s", error, pause)
             await asyncio.sleep(pause)
         raise unknown
+
+    def _attempt_seconds(self, request: Request, deadline: float) -> float:
+        return min(deadline - time.monotonic(), _attempt_timeout(self.timeout) + request.attempt_wait())
+
+    async def _renewed_attempt(
+        self, endpoint: int, request: Request, read: Callable[[Response], Awaitable[T]], deadline: float
+    ) -> T:
+        """Waits in a queue, and repeats the request at intervals, because a dead connection is as silent as a wait.
+
+        Only the request that reached the queue entry last removes it when its connection closes. No response confirms that
+        a renewal has arrived, so an attempt stays open until two later ones are open. A transient failure ends the call only
+        if no other attempt is open.
+        """
+        attempts: dict[asyncio.Task[T], int] = {}
+        failures, renewal = 0, -math.inf
+        try:
+            while True:
+                if time.monotonic() >= renewal:
+                    endpoint = self._current if attempts else endpoint
+                    attempt = self._attempt(endpoint, request, read, self._attempt_seconds(request, deadline))
+                    attempts[asyncio.create_task(attempt)] = endpoint
+                    renewal = time.monotonic() + _request.RENEWAL_INTERVAL * random.uniform(0.75, 1)
+                has_surplus = len(attempts) > _OPEN_WAITS_MAX
+                # The newest attempt needs time to reach the entry before the oldest one closes.
+                done = await first_done(attempts, _request.RENEWAL_INTERVAL / 6 if has_surplus else renewal - time.monotonic())
+                if done is not None:
+                    failed, error = attempts.pop(done), done.exception()
+                    if not (attempts and isinstance(error, CaucusError) and error.transient):
+                        return done.result()
+                    log.debug("%s; renewing the wait", error)
+                    if not isinstance(error, LimitError):
+                        self.leave(failed)
+                    failures += 1
+                    renewal = time.monotonic() + max(backoff(failures), error.retry_after, overload_pause(error))
+                elif has_surplus:
+                    oldest = next(iter(attempts))
+                    del attempts[oldest]
+                    await cancel([oldest])
+        finally:
+            await cancel(attempts)
 
     async def _records_responses(self, endpoint: int, deadline: float) -> bool:
         """Whether a node reports that it recognizes the retry of a recorded write."""

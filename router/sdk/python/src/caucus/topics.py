@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from caucus import _request
 from caucus._arguments import checked_methods
 from caucus._encoding import Fields, present, read_key, read_value, segment, value_fields
 from caucus._request import Request
@@ -159,7 +160,10 @@ class AsyncTopics(Api):
         body = {"member": member, "count": count, "visible": visible}
         request = Request("POST", f"{_path(topic, consumer)}/fetch", json=body, wait_until=time.monotonic() + wait)
         # An idempotency key would cost two more writes. The messages of a lost response are redelivered.
-        return _read_page(await self._transport.send(request))
+        while True:
+            is_last = request.remaining_wait() <= _request.RENEWAL_INTERVAL
+            if (messages := _read_page(await self._transport.send(request))) or is_last:
+                return messages
 
     async def ack(self, topic: str, consumer: str, offset: int, *, generation: int | None = None) -> None:
         """Acknowledges all messages up to an offset, or only that message for a shared consumer.

@@ -1,0 +1,92 @@
+"""Blocking calls with a single endpoint."""
+
+import asyncio
+import contextlib
+import functools
+import socket
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from caucus import AsyncClient, _request, _resolver
+from cluster import HOST, TIMEOUT, Cluster
+from proxy import Proxy
+from test_retries import BUSY, through_proxy
+
+
+@pytest.fixture(autouse=True)
+def frequent_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_request, "RENEWAL_INTERVAL", 0.5)
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(TIMEOUT):
+        while not condition():
+            await asyncio.sleep(0.01)
+
+
+def waits(proxy: Proxy) -> int:
+    return sum(b'"wait":' in data for data in proxy.requests)
+
+
+@pytest.mark.parametrize(("method", "prefix"), [("lock", "/@lock/"), ("campaign", "/@election/")])
+def test_a_waiter_leaves_a_silent_connection_and_keeps_its_position(node: Cluster, method: str, prefix: str) -> None:
+    async def main() -> None:
+        async with (
+            Proxy(node.endpoints[0]).serve() as proxy,
+            AsyncClient(proxy.endpoint, timeout=TIMEOUT) as client,
+            AsyncClient(node.endpoints, timeout=TIMEOUT) as rival,
+        ):
+            held = await getattr(rival, method)("silent", ttl=600)
+            queue = await rival.watch(f"{prefix}silent/")
+            waiting = asyncio.ensure_future(getattr(client, method)("silent", ttl=600))
+            (entry,) = (await queue.next(TIMEOUT)).changes
+            # Neither a refused renewal nor the end of an earlier attempt may remove the entry.
+            proxy.faults.append(BUSY % 0)
+            await until(lambda: waits(proxy) >= 5)
+            proxy.silence()
+            await held.close()
+            async with await asyncio.wait_for(waiting, TIMEOUT) as successor:
+                assert entry.record and successor.token == entry.record.create_revision
+                assert (await rival.transact([successor.fence])).succeeded
+
+    asyncio.run(main())
+
+
+@functools.partial(through_proxy, timeout=4)
+async def test_a_fetch_leaves_a_silent_connection(client: AsyncClient, proxy: Proxy) -> None:
+    await client.topics.create_consumer("silent", "pool", shared=True)
+    fetching = asyncio.ensure_future(client.topics.fetch("silent", "pool", "member", visible=0.1, wait=3000))
+    await until(lambda: waits(proxy) >= 2)
+    proxy.silence()
+    await client.topics.publish("silent", "a")
+    assert [message.value for message in await asyncio.wait_for(fetching, TIMEOUT)] == ["a"]
+
+
+@through_proxy
+async def test_a_fetch_ends_after_its_whole_wait(client: AsyncClient, proxy: Proxy) -> None:
+    await client.topics.create_consumer("idle", "pool", shared=True)
+    started = asyncio.get_running_loop().time()
+    assert await client.topics.fetch("idle", "pool", "member", wait=1.2) == []
+    assert asyncio.get_running_loop().time() - started > 1.1
+
+
+@pytest.mark.parametrize("is_frozen", [False, True])
+def test_a_request_reaches_the_second_address_of_a_name(
+    node: Cluster, is_frozen: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with AsyncClient("cluster.invalid:1", timeout=4) as client:
+            assert await client.get("second-address") is None
+
+    with contextlib.closing(socket.socket()) as first:
+        first.bind((HOST, 0))
+        if is_frozen:
+            first.listen()
+        ports = first.getsockname()[1], int(node.endpoints[0].rpartition(":")[2])
+        found: list[Any] = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (HOST, port)) for port in ports]
+        monkeypatch.setattr(_resolver, "native", lambda *_: lambda *_: found)
+        # The cached addresses expire between the attempts, as they do with a long timeout.
+        monkeypatch.setattr("aiohttp.connector._DNSCacheTable.expired", lambda *_: True)
+        asyncio.run(main())
