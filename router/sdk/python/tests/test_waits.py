@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
+import caucus
 from caucus import AsyncClient, _request, _resolver
 from cluster import HOST, TIMEOUT, Cluster
-from proxy import Proxy
+from proxy import Fault, Proxy
 from test_retries import BUSY, through_proxy
 
 
@@ -90,3 +91,27 @@ def test_a_request_reaches_the_second_address_of_a_name(
         # The cached addresses expire between the attempts, as they do with a long timeout.
         monkeypatch.setattr("aiohttp.connector._DNSCacheTable.expired", lambda *_: True)
         asyncio.run(main())
+
+
+@pytest.mark.parametrize("fault", ["drop", BUSY % 0], ids=["down", "not-ready"])
+@pytest.mark.parametrize("method", ["get", "campaign", "observe"])
+def test_a_client_can_wait_for_the_cluster(node: Cluster, method: str, fault: Fault, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with (
+            Proxy(node.endpoints[0]).serve() as proxy,
+            AsyncClient(proxy.endpoint, timeout=0.1, wait_for_cluster=True) as client,
+        ):
+            proxy.faults += [fault] * 1000
+            with pytest.raises((caucus.TransportError, caucus.UnavailableError)):
+                await client.lock("late", wait=0.2)
+            calling = asyncio.ensure_future(getattr(client, method)(f"late-{method}-{len(fault)}"))
+            assert not (await asyncio.wait([calling], timeout=0.5))[0]
+            monkeypatch.setattr(client._transport, "timeout", TIMEOUT)
+            proxy.faults.clear()
+            await asyncio.wait_for(calling, TIMEOUT)
+            # A later outage has the usual time limit.
+            proxy.faults.append(BUSY % 3600)
+            with pytest.raises(caucus.UnavailableError):
+                await client.get("late")
+
+    asyncio.run(main())

@@ -15,7 +15,7 @@ from caucus import _clock, _request
 from caucus._encoding import Fields
 from caucus._hints import REQUEST_TIMEOUT, Hints, Target, number
 from caucus._http import Delivery, Pool, Response
-from caucus._liveness import FRESH, PROBE_TIMEOUT, Liveness
+from caucus._liveness import ANY_GROUP, FRESH, PROBE_TIMEOUT, Liveness
 from caucus._process import pinned_in_children
 from caucus._request import Request
 from caucus._tasks import cancel, first_done
@@ -77,12 +77,13 @@ def _timed_out(request: Request, base: str, started: float, is_sent: bool) -> Re
 class Transport:
     """Sends requests to the current endpoint, and owns the background tasks of a client."""
 
-    def __init__(self, pool: Pool, timeout: float, hints: Hints) -> None:
+    def __init__(self, pool: Pool, timeout: float, hints: Hints, wait_for_cluster: bool = False) -> None:
         self.pool = pool
         self.timeout = timeout
         self.liveness = Liveness(pool)
         self._hints = hints
         self._current = 0
+        self._awaits_cluster = wait_for_cluster
         self._slots = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
         self.keepalives: set[asyncio.Task[None]] = set()
@@ -117,7 +118,32 @@ class Transport:
         if self._current == endpoint:
             self._current = (endpoint + 1) % len(self.pool.bases)
 
+    async def await_cluster(self, until: float = math.inf) -> None:
+        """With `wait_for_cluster`, waits until a node has been ready once. `until` never shortens the timeout."""
+        count, failures, tls_failures = len(self.pool.bases), 0, 0
+        until = max(until, time.monotonic() + self.timeout)
+        while self._awaits_cluster:
+            endpoint, seconds = self._current, min(_attempt_timeout(self.timeout), until - time.monotonic())
+            try:
+                await self._attempt(endpoint, Request("GET", ANY_GROUP), Response.read, seconds)
+            except (TransportError, ServerError) as error:
+                failures, tls_failures = failures + 1, tls_failures + 1 if isinstance(error, TLSError) else 0
+                if tls_failures == count:
+                    raise
+                # A lower status comes from a proxy that hides the route, or from a limit.
+                if not isinstance(error, ServerError) or error.status >= 500:
+                    self.leave(endpoint)
+                    pause = backoff(failures // count) if failures % count == 0 else 0
+                    if time.monotonic() + pause >= until:
+                        raise
+                    log.log(logging.WARNING if failures <= count else logging.DEBUG, "%s; waiting for the cluster", error)
+                    await asyncio.sleep(pause)
+                    continue
+            self._awaits_cluster = False
+
     async def send(self, request: Request) -> Fields:
+        if self._awaits_cluster:
+            await self.await_cluster()
         deadline = time.monotonic() + self.timeout + request.remaining_wait()
         if request.wait_until is not None:
             return await self._retry(request, Response.json, deadline)
@@ -143,6 +169,7 @@ class Transport:
 
     async def open(self, request: Request) -> Response:
         """Opens a stream."""
+        await self.await_cluster()
         return await self._retry(request, _unread, time.monotonic() + self.timeout)
 
     async def _retry(self, request: Request, read: Callable[[Response], Awaitable[T]], deadline: float) -> T:

@@ -21,6 +21,8 @@ from caucus.topics import AsyncTopics
 class ClientOptions(TypedDict, total=False):
     timeout: float
     """The time limit of each request in seconds, including its retries. The default is 10."""
+    wait_for_cluster: bool
+    """Whether calls wait until a node has been ready once. Only the `wait` of a lock or a campaign limits that time."""
     user: str | None
     password: str | None
     token: str | None
@@ -52,8 +54,9 @@ class AsyncClient(KeyApi, CoordinationApi, AsyncResource):
         headers = authorization(given.get("user"), given.get("password"), given.get("token"))
         bases = parse_endpoints(check("`endpoints`", str | Sequence[str], endpoints), "https" if tls else "http")
         policy = given.get("hints", True)
+        waits = given.get("wait_for_cluster", False)
         self._new_transport: Callable[[], Transport]
-        self._new_transport = lambda: Transport(Pool(bases, headers, tls), timeout, Hints(bases, policy))
+        self._new_transport = lambda: Transport(Pool(bases, headers, tls), timeout, Hints(bases, policy), waits)
         self._reset()
 
     def _reset(self) -> None:

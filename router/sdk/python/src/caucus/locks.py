@@ -52,6 +52,7 @@ class AsyncLock(AsyncResource):
         whatever the outcome of the request.
         """
         until = time.monotonic() + (math.inf if wait is None else wait)
+        await transport.await_cluster(until)
         lease: AsyncLease | None = None
         failures = 0
         while True:
