@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import posixpath
+import re
 from collections import deque
 from collections.abc import AsyncIterator
 from typing import Literal
@@ -9,6 +11,11 @@ from typing import Literal
 from cluster import HOST
 
 Fault = Literal["drop", "swallow"] | bytes
+_REQUEST_PATH = re.compile(rb"\A([A-Z]+ )(/[^ ?]*)")
+
+
+def _normalized(line: re.Match[bytes]) -> bytes:
+    return line[1] + posixpath.normpath(line[2].replace(b"%2F", b"/").replace(b"%2E", b"."))
 
 
 class Proxy:
@@ -19,6 +26,8 @@ class Proxy:
         self.faults: deque[Fault] = deque()
         self.delay = 0.0
         """The seconds by which each response is late."""
+        self.normalizes_paths = False
+        """Whether the proxy decodes slashes and dots in a path, merges the slashes, and resolves the dot segments."""
         self.requests: list[bytes] = []
         """The data that clients have sent."""
         self._port = int(target.rpartition(":")[2])
@@ -58,7 +67,7 @@ class Proxy:
             self.requests.append(data)
             if b'"wait":' in data:
                 self._streams.add(client)
-            server.write(data)
+            server.write(_REQUEST_PATH.sub(_normalized, data) if self.normalizes_paths else data)
         server.close()
 
     async def _copy_responses(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

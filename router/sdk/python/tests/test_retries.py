@@ -44,6 +44,18 @@ async def test_a_write_with_a_lost_response_is_applied_once(client: AsyncClient,
 
 
 @through_proxy
+async def test_a_proxy_that_normalizes_paths_alters_no_key(client: AsyncClient, proxy: Proxy) -> None:
+    proxy.normalizes_paths = True
+    for key in ("/proxied/a", "proxied//b", "proxied/../c", "proxied/./d", "proxied/e/", "proxied/f"):
+        await client.put(key, 1)
+        assert await client.increment(key) == 2
+        record = await client.get(key)
+        assert record and (record.key, record.value) == (key, 2)
+        assert await client.get(f"{key}/history") is None
+        assert await client.delete(key)
+
+
+@through_proxy
 async def test_a_compaction_with_a_lost_response_succeeds(client: AsyncClient, proxy: Proxy) -> None:
     revision = await client.put("/compacted", 1)
     proxy.faults.append("drop")

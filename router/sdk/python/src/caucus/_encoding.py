@@ -4,6 +4,7 @@ import base64
 import functools
 import json
 import logging
+import re
 from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
@@ -16,6 +17,7 @@ _TEXT = "text/plain"
 _BYTES = "application/octet-stream"
 _INTEGER = "application/vnd.caucus.integer"
 _BINARY_TYPES = (bytes, bytearray, memoryview)
+_PLAIN_SEGMENT = re.compile(rb"[\w-][\w.-]*")
 
 
 def dump(value: object) -> bytes:
@@ -55,11 +57,23 @@ def segment(name: Key) -> str:
     return encoded.replace(".", "%2E") if encoded in (".", "..") else encoded
 
 
+def is_safe_in_path(key: Key) -> bool:
+    """Whether a key survives a proxy that decodes the path, merges slashes, or resolves dot segments.
+
+    With a decoded slash, the read of a missing key that ends in `/history` would return the history of another key.
+    """
+    return all(map(_PLAIN_SEGMENT.fullmatch, key_bytes(key).split(b"/"))) and not key_bytes(key).endswith(b"/history")
+
+
+def key64(key: Key) -> dict[str, str]:
+    return {"key64": base64.b64encode(key_bytes(key)).decode()}
+
+
 def key_fields(key: Key) -> dict[str, str]:
     try:
         return {"key": key_bytes(key).decode()}
     except UnicodeDecodeError:
-        return {"key64": base64.b64encode(key_bytes(key)).decode()}
+        return key64(key)
 
 
 def read_key(fields: Fields) -> str:

@@ -33,12 +33,15 @@ class Request:
     """
     key: bytes | None = None
     """The key whose hint the request follows."""
+    shown_path: str | None = None
+    """The path for errors and logs, if `path` does not name the key."""
     is_destructive: bool = False
     has_replaceable_key: bool = False
     """Whether the idempotency key selects the group, so that a new key can avoid an unavailable one."""
 
     def __str__(self) -> str:
-        return f"{self.method} {self.path[:_SHOWN_PATH_MAX]}" + ("..." if len(self.path) > _SHOWN_PATH_MAX else "")
+        path = self.shown_path or self.path
+        return f"{self.method} {path[:_SHOWN_PATH_MAX]}" + ("..." if len(path) > _SHOWN_PATH_MAX else "")
 
     @property
     def is_write(self) -> bool:

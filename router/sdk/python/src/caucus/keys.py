@@ -5,7 +5,7 @@ from typing import Literal
 
 from caucus import txn
 from caucus._arguments import checked_methods
-from caucus._encoding import Fields, Key, key_bytes, key_fields, segment
+from caucus._encoding import Fields, Key, is_safe_in_path, key64, key_bytes, key_fields, segment
 from caucus._request import Request
 from caucus._transport import Api
 from caucus.errors import CompactedError
@@ -17,10 +17,9 @@ from caucus.watches import WatchEvent, WatchSource
 
 
 def key_request(method: str, key: Key, if_revision: int | None = None, **query: object) -> Request:
-    fields = key_fields(key)
-    request = (
-        Request(method, "/v1/kv", query | fields) if "key64" in fields else Request(method, f"/v1/kv/{segment(key)}", query)
-    )
+    path = f"/v1/kv/{segment(key)}"
+    is_safe = is_safe_in_path(key)
+    request = Request(method, path, query) if is_safe else Request(method, "/v1/kv", query | key64(key), shown_path=path)
     # A serializable read stays at one node, whose results never go back in time.
     request.key = None if query.get("consistency") == "serializable" else key_bytes(key)
     if if_revision is not None:
@@ -64,8 +63,14 @@ class KeyApi(Api):
 
     async def increment(self, key: str, by: int = 1) -> int:
         """Adds to an integer value atomically and returns the new value. A missing key counts as 0."""
-        request = Request("POST", f"/v1/kv/{segment(key)}/increment", json={"by": by}, key=key_bytes(key))
-        return int((await self._transport.send(request.once()))["value"])
+        path = f"/v1/kv/{segment(key)}/increment"
+        if is_safe_in_path(key):
+            request = Request("POST", path, json={"by": by}, key=key_bytes(key))
+            return int((await self._transport.send(request.once()))["value"])
+        # The route of an increment does not accept `key64`.
+        body = {"then": [txn.increment(key, by).fields]}
+        done = await self._transport.send(Request("POST", "/v1/txn", json=body, key=key_bytes(key), shown_path=path).once())
+        return int(read_result(done, done["revision"]).results[0].records[0].value)
 
     def items(
         self,
