@@ -140,6 +140,14 @@ groups:
           summary: "Node {{ $labels.instance }} is unreachable"
           description: "A group of three replicas tolerates one failed node; a second failure loses its quorum."
           runbook_url: docs/operate/monitoring.md#caucusnodedown
+      - alert: CaucusNodesAbsent
+        expr: absent(up{job="caucus"})
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Prometheus has discovered no node of the cluster"
+          runbook_url: docs/operate/monitoring.md#caucusnodesabsent
       - alert: CaucusGroupWithoutLeader
         expr: etcd_server_has_leader{job="caucus"} == 0
         for: 30s

@@ -32,6 +32,23 @@ tests:
         exp_alerts: []
   - interval: 15s
     input_series:
+      - series: 'up{job="caucus",instance="a:1"}'
+        values: "0x20 stale"
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: CaucusNodesAbsent
+        exp_alerts: []
+      - eval_time: 8m
+        alertname: CaucusNodesAbsent
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: caucus
+            exp_annotations:
+              summary: "Prometheus has discovered no node of the cluster"
+              runbook_url: docs/operate/monitoring.md#caucusnodesabsent
+  - interval: 15s
+    input_series:
       - series: 'etcd_server_has_leader{job="caucus",instance="a:1"}'
         values: "0x20"
     alert_rule_test:

@@ -106,6 +106,7 @@ impl Surfaces<'_> {
             );
             json!({ "series": series, "values": format!("{}x30", sample.value) })
         });
+        let up = json!({ "series": "up{job=\"caucus\"}", "values": "1x30" });
         let firing = expected.alerts.iter();
         let firing =
             firing.map(|name| json!({ "labels": format!("{{alertname=\"{name}\"}}"), "value": 1 }));
@@ -114,7 +115,7 @@ impl Surfaces<'_> {
             "rule_files": [repository("deploy/prometheus/alerts.yml")],
             "tests": [{
                 "interval": "1m",
-                "input_series": series.collect::<Vec<_>>(),
+                "input_series": series.chain([up]).collect::<Vec<_>>(),
                 "promql_expr_test": [{
                     "expr": "count by (alertname) (ALERTS{alertstate=\"firing\"})",
                     "eval_time": "30m",
