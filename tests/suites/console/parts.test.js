@@ -15,6 +15,7 @@ import { KeyView } from '../../../router/console/src/assets/key.js';
 import { show as showLocks } from '../../../router/console/src/assets/locks.js';
 import { ALL_KEYS, Permissions, recipeDirectory } from '../../../router/console/src/assets/permissions.js';
 import { checkUnchanged, show as showQuotas } from '../../../router/console/src/assets/quotas.js';
+import { schemaSection } from '../../../router/console/src/assets/schema.js';
 import { session, signOut } from '../../../router/console/src/assets/session.js';
 import { age, latency, rate } from '../../../router/console/src/assets/units.js';
 import { ConfigView } from '../../../router/console/src/assets/version.js';
@@ -237,6 +238,27 @@ test('a form does not overwrite a changed quota', async (context) => {
   quota.keys = 6;
   await (await find('form', 'Save')).onsubmit({ preventDefault() {} });
   await find('span', 'has changed');
+});
+
+test('a form does not overwrite a changed schema', async (context) => {
+  /** @type {string[]} */
+  const conditions = [];
+  context.mock.method(globalThis, 'fetch', async (/** @type {string} */ _, /** @type {any} */ { method, headers }) => {
+    conditions.push(`${method} ${headers['if-match'] ?? headers['if-none-match']}`);
+    return Response.json({ code: 'condition_failed' }, { status: 412 });
+  });
+  for (const shown of [null, { path: 'app/*/a', schema: new RawJson('{}'), revision: 7 }]) {
+    installDocument(context);
+    schemaSection('app/b/a', shown, true, () => {});
+    await click(shown ? 'Edit the schema' : 'Add a schema');
+    await (await find('form', 'Save')).onsubmit({ preventDefault() {} });
+    await find('span', 'has changed the schema');
+    context.mock.timers.reset();
+  }
+  await click('Delete the schema');
+  (await find('dialog', 'Delete the schema of')).close('yes');
+  await new Promise(setImmediate);
+  assert.deepEqual(conditions, ['PUT *', 'PUT "7"', 'DELETE "7"']);
 });
 
 test('a write that fails at a proxy has an unknown outcome', async (context) => {
