@@ -3,9 +3,27 @@
 import re
 from pathlib import Path
 
+from caucus import Client
 from cluster import Cluster
 
 PAGE = Path(__file__).parents[4] / "docs/use/python.md"
+
+
+def test_a_worker_gives_up_on_a_bad_message(client: Client) -> None:
+    (example,) = re.findall(r"```python\n(.*?)```", PAGE.with_name("coordination.md").read_text(), re.DOTALL)
+    client.topics.create_consumer("jobs", "workers", shared=True)
+    client.topics.publish("jobs", "bad", "good")
+    seen = []
+
+    def process(value: str) -> None:
+        seen.append(value)
+        if value == "bad":
+            raise ValueError(value)
+
+    # The loop ends when the consumer stays empty.
+    exec(example.replace("visible=60, wait=600", "visible=1, wait=2"), {"client": client, "process": process})  # noqa: S102
+    assert sorted(seen) == ["bad"] * 3 + ["good"]
+    assert [message.value for message in client.topics.read("jobs-failed")] == ["bad"]
 
 
 def test_the_examples_run(node: Cluster) -> None:

@@ -76,7 +76,7 @@ async def test_a_lost_fetch_is_redelivered_without_a_recorded_response(client: A
     proxy.faults.append("drop")
     await client.topics.ack("fetched", "pool", message.offset, generation=message.generation)
     assert {item.key async for item in client.items("/@request/")} <= recorded
-    assert (message.value, message.skipped) == ("b", 1)
+    assert (message.value, message.skipped, message.deliveries) == ("b", 1, 2)
 
 
 @through_proxy

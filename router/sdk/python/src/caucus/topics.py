@@ -29,15 +29,18 @@ class Message:
     """Whether the topic was deleted since the stream's previous message. An unknown number of messages is then missing."""
     generation: int | None = field(default=None, compare=False)
     """The identity of the topic's offsets. With it, `ack`, `seek`, `read` and `subscribe` detect a recreated topic."""
+    deliveries: int = field(default=0, compare=False)
+    """The number of fetches that have taken the message, including this one. It is 0 unless the message comes from `fetch`."""
 
 
-def _read_message(fields: Fields, skipped: int = 0, recreated: bool = False) -> Message:
+def _read_message(fields: Fields, skipped: int = 0, recreated: bool = False, deliveries: int = 0) -> Message:
     key, value = read_key(fields), read_value(fields)
-    return Message(fields["offset"], key, value, fields["time_ms"], skipped, recreated, fields.get("generation"))
+    return Message(fields["offset"], key, value, fields["time_ms"], skipped, recreated, fields.get("generation"), deliveries)
 
 
 def _read_page(page: Fields) -> list[Message]:
-    return [_read_message(message, 0 if at else page.get("skipped", 0)) for at, message in enumerate(page["messages"])]
+    skipped, times = page.get("skipped", 0), page.get("times", 0)
+    return [_read_message(message, 0 if at else skipped, deliveries=times) for at, message in enumerate(page["messages"])]
 
 
 def _headers(generation: int | None) -> dict[str, str]:
