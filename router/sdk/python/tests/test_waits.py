@@ -15,6 +15,8 @@ from cluster import HOST, TIMEOUT, Cluster
 from proxy import Fault, Proxy
 from test_retries import BUSY, through_proxy
 
+HEALTHY = b"HTTP/1.1 200 OK\r\n%bConnection: close\r\nContent-Length: 0\r\n\r\n"
+
 
 @pytest.fixture(autouse=True)
 def frequent_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -44,7 +46,7 @@ def test_a_waiter_leaves_a_silent_connection_and_keeps_its_position(node: Cluste
             waiting = asyncio.ensure_future(getattr(client, method)("silent", ttl=600))
             (entry,) = (await queue.next(TIMEOUT)).changes
             # Neither a refused renewal nor the end of an earlier attempt may remove the entry.
-            proxy.faults.append(BUSY % 0)
+            proxy.faults += [HEALTHY % b"Caucus-Idempotency: full\r\n", BUSY % 0]
             await until(lambda: waits(proxy) >= 5)
             proxy.silence()
             await held.close()
@@ -53,6 +55,18 @@ def test_a_waiter_leaves_a_silent_connection_and_keeps_its_position(node: Cluste
                 assert (await rival.transact([successor.fence])).succeeded
 
     asyncio.run(main())
+
+
+@through_proxy
+async def test_a_waiter_sends_no_renewal_to_an_old_release(client: AsyncClient, proxy: Proxy) -> None:
+    held = await client.lock("unrenewed", ttl=600)
+    waiting = asyncio.ensure_future(client.lock("unrenewed", ttl=600))
+    await until(lambda: waits(proxy) == 2)
+    proxy.faults += [HEALTHY % b""] * 2
+    await until(lambda: not proxy.faults)
+    assert waits(proxy) == 2
+    await held.close()
+    await (await asyncio.wait_for(waiting, TIMEOUT)).close()
 
 
 @functools.partial(through_proxy, timeout=4)

@@ -74,6 +74,10 @@ def _timed_out(request: Request, base: str, started: float, is_sent: bool) -> Re
     return error
 
 
+class _RenewalSkippedError(Exception):
+    """The node has an alarm, or runs a release up to 0.4.0, in which the end of any attempt removes the queue entry."""
+
+
 class Transport:
     """Sends requests to the current endpoint, and owns the background tasks of a client."""
 
@@ -233,20 +237,28 @@ class Transport:
         a renewal has arrived, so an attempt stays open until two later ones are open. A transient failure ends the call only
         if no other attempt is open.
         """
+
+        async def send(endpoint: int, is_renewal: bool) -> T:
+            if is_renewal and not await self._records_responses(endpoint, deadline, if_hidden=True):
+                raise _RenewalSkippedError
+            return await self._attempt(endpoint, request, read, self._attempt_seconds(request, deadline))
+
         attempts: dict[asyncio.Task[T], int] = {}
         failures, renewal = 0, -math.inf
         try:
             while True:
                 if time.monotonic() >= renewal:
                     endpoint = self._current if attempts else endpoint
-                    attempt = self._attempt(endpoint, request, read, self._attempt_seconds(request, deadline))
-                    attempts[asyncio.create_task(attempt)] = endpoint
+                    attempts[asyncio.create_task(send(endpoint, is_renewal=bool(attempts)))] = endpoint
                     renewal = time.monotonic() + _request.RENEWAL_INTERVAL * random.uniform(0.75, 1)
                 has_surplus = len(attempts) > _OPEN_WAITS_MAX
                 # The newest attempt needs time to reach the entry before the oldest one closes.
                 done = await first_done(attempts, _request.RENEWAL_INTERVAL / 6 if has_surplus else renewal - time.monotonic())
                 if done is not None:
                     failed, error = attempts.pop(done), done.exception()
+                    if isinstance(error, _RenewalSkippedError):
+                        renewal = renewal if attempts else -math.inf
+                        continue
                     if not (attempts and isinstance(error, CaucusError) and error.transient):
                         return done.result()
                     log.debug("%s; renewing the wait", error)
@@ -261,7 +273,7 @@ class Transport:
         finally:
             await cancel(attempts)
 
-    async def _records_responses(self, endpoint: int, deadline: float) -> bool:
+    async def _records_responses(self, endpoint: int, deadline: float, if_hidden: bool = False) -> bool:
         """Whether a node reports that it recognizes the retry of a recorded write."""
 
         async def read(response: Response) -> bool:
@@ -275,7 +287,7 @@ class Transport:
             if error.transient:
                 raise
             # A proxy hides the route.
-            return False
+            return if_hidden
 
     async def _attempt(
         self, endpoint: int, request: Request, read: Callable[[Response], Awaitable[T]], seconds: float, probe: bool = True
