@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::endpoints::{Ask, BadEndpoint, Endpoints, Error, Problem, none_if};
-use crate::{Campaign, Lease, LockRequest, Watch, clock, encoded};
+use crate::{Campaign, Lease, LockRequest, SharedConsumer, Watch, clock, key_path};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The longest delay before re-entering a queue after losing the position in it.
@@ -50,7 +50,7 @@ impl Client {
         Ok(Client::of(Endpoints::new(endpoints, TIMEOUT_DEFAULT)?))
     }
 
-    /// Like `new`, with the CA and client certificate files for `https://` endpoints. New connections use renewed files.
+    /// Like `new`, with the CA and client certificate files for TLS, as in [`Endpoints::with_tls`].
     pub fn with_tls(endpoints: &[String], files: &ClientFiles) -> Result<Client, BadEndpoint> {
         let endpoints = Endpoints::with_tls(endpoints, TIMEOUT_DEFAULT, files)?;
         Ok(Client::of(endpoints))
@@ -76,7 +76,7 @@ impl Client {
 
     /// Returns a key's record in the API's JSON form, or `None` if the key does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Value>, Error> {
-        let request = Ask::new(Method::GET, path_of(key)).for_key(key);
+        let request = Ask::new(Method::GET, key_path(key)).for_key(key);
         let Some(record) = none_if(
             "key_not_found",
             self.endpoints.send_for_json(&request).await,
@@ -90,8 +90,13 @@ impl Client {
 
     /// Returns a key's value as the exact bytes that were written, or `None` if the key does not exist.
     pub async fn get_bytes(&self, key: &str) -> Result<Option<Bytes>, Error> {
-        let request = Ask::new(Method::GET, format!("{}?raw=true", path_of(key)));
-        let request = request.for_key(key);
+        let mut path = key_path(key);
+        path += if path.contains('?') {
+            "&raw=true"
+        } else {
+            "?raw=true"
+        };
+        let request = Ask::new(Method::GET, path).for_key(key);
         none_if("key_not_found", self.endpoints.send(&request).await)
     }
 
@@ -109,7 +114,7 @@ impl Client {
         content_type: &str,
         value: impl Into<Bytes>,
     ) -> Result<u64, Error> {
-        let request = Ask::new(Method::PUT, path_of(key)).for_key(key);
+        let request = Ask::new(Method::PUT, key_path(key)).for_key(key);
         let request = request.body(within_limit(value.into())?);
         let request = request.header(CONTENT_TYPE, content_type).map_err(|bad| {
             Error::Refused(Problem {
@@ -124,7 +129,7 @@ impl Client {
 
     /// Deletes a key and returns whether it existed.
     pub async fn delete(&self, key: &str) -> Result<bool, Error> {
-        let request = Ask::new(Method::DELETE, path_of(key)).for_key(key);
+        let request = Ask::new(Method::DELETE, key_path(key)).for_key(key);
         let done = self.once(request).await?;
         Ok(self.endpoints.field::<u64>(&done, "deleted")? > 0)
     }
@@ -154,6 +159,11 @@ impl Client {
     /// Starts a campaign in the named election.
     pub fn election(&self, name: &str) -> Campaign {
         Campaign::new(self.clone(), name)
+    }
+
+    /// Returns a member of a topic's shared consumer.
+    pub fn shared_consumer(&self, topic: &str, consumer: &str, member: &str) -> SharedConsumer {
+        SharedConsumer::new(self.clone(), topic, consumer, member)
     }
 
     /// Watches all keys with `prefix`, starting at revision `from` or else at the present.
@@ -224,13 +234,7 @@ impl Client {
                 false => Duration::MAX,
             };
             let sent = tokio::time::timeout(overdue, self.endpoints.send_each(request));
-            let outcome = sent.await.map_err(|_| {
-                Error::Refused(Problem {
-                    code: "not_acquired".to_owned(),
-                    detail: format!("the wait of {wait:?} has ended"),
-                    retryable: true,
-                })
-            })?;
+            let outcome = sent.await.map_err(|_| Error::wait_ended(wait))?;
             let reenters = |error: &Error| match error.code() {
                 Some("session_expired") => immediate_requests < IMMEDIATE_REQUESTS_MAX,
                 Some("not_acquired") => wait > WAIT_MAX && !left().is_zero(),
@@ -255,10 +259,6 @@ fn within_limit(body: Bytes) -> Result<Bytes, Error> {
         detail: format!("a request body may have at most {REQUEST_BYTES_MAX} bytes"),
         retryable: false,
     }))
-}
-
-fn path_of(key: &str) -> String {
-    format!("/v1/kv/{}", encoded(key))
 }
 
 #[cfg(test)]

@@ -1,7 +1,9 @@
 //! The endpoints of a cluster, any of which can serve a request.
 
+mod error;
 mod failover;
 mod hinted;
+mod renewal;
 mod request;
 mod retry;
 
@@ -12,36 +14,33 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use caucus_tls::{ClientFiles, config_without_roots, root_cause};
+use caucus_tls::{ClientFiles, root_cause};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::http::uri::InvalidUri;
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper::{Method, Request, Response};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+pub(crate) use self::error::none_if;
+pub use self::error::{Error, Problem};
 pub use self::request::{Ask, BadHeader};
 pub use self::retry::BatchRetries;
 pub(crate) use self::retry::{EndpointFailure, ROUND_BACKOFF, RetryState};
 use crate::address::{Address, UrlCredentials};
+use crate::connector::{Connector, HttpClient, TlsConfigSource};
 use crate::hints::{HintPolicy, Hints};
-use crate::liveness::{EndpointLiveness, HttpClient};
+use crate::liveness::EndpointLiveness;
 
 /// The maximum response size.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-
-/// The maximum length of a plain-text error body that is included in an error.
-const LINE_BYTES_MAX: usize = 200;
 
 /// The limit of the HTTP library.
 const URL_BYTES_MAX: usize = 65_534;
@@ -70,85 +69,6 @@ impl BadEndpoint {
     }
 }
 
-/// The reason why a request failed.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// No response was received.
-    #[error("{endpoint}: {reason}")]
-    NoAnswer {
-        /// The endpoint that the request was sent to.
-        endpoint: String,
-        /// The cause.
-        reason: String,
-        /// Whether the request is known not to have been sent.
-        unsent: bool,
-    },
-    /// The server returned an error.
-    #[error("{0}")]
-    Refused(Problem),
-}
-
-impl Error {
-    /// The permanent error for a message that exceeds the limits of this client.
-    pub(crate) fn unreadable(detail: String) -> Error {
-        Error::Refused(Problem {
-            code: "unreadable".to_owned(),
-            detail,
-            retryable: false,
-        })
-    }
-
-    /// Returns the error code, if the server returned an error.
-    pub fn code(&self) -> Option<&str> {
-        match self {
-            Error::Refused(problem) => Some(&problem.code),
-            Error::NoAnswer { .. } => None,
-        }
-    }
-
-    /// Whether a retry failed with this code after an attempt that may have been applied, and so may have caused the error.
-    pub fn may_be_own_effect(&self, code: &str) -> bool {
-        matches!(self, Error::Refused(problem) if problem.code == code && problem.detail.ends_with(retry::UNKNOWN_SUFFIX))
-    }
-
-    /// Whether a retry may succeed, later or at another endpoint.
-    pub fn is_retryable(&self) -> bool {
-        match self {
-            Error::Refused(problem) => problem.retryable,
-            Error::NoAnswer { .. } => true,
-        }
-    }
-}
-
-/// Converts the error with this code to `None`.
-pub(crate) fn none_if<T>(code: &str, result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Err(error) if error.code() == Some(code) => Ok(None),
-        result => result.map(Some),
-    }
-}
-
-/// An error as the API reports it (RFC 9457).
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
-pub struct Problem {
-    /// The machine-readable error code.
-    pub code: String,
-    /// The human-readable description.
-    pub detail: String,
-    /// Whether the same request can succeed later.
-    pub retryable: bool,
-}
-
-impl std::fmt::Display for Problem {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.detail.as_str() {
-            "" => write!(f, "{}", self.code),
-            detail => write!(f, "{}: {detail}", self.code),
-        }
-    }
-}
-
 /// Returns the `Authorization` header value for a user name and password.
 pub fn authorization(user: &str, password: &str) -> HeaderValue {
     let pair = BASE64_STANDARD.encode(format!("{user}:{password}"));
@@ -162,6 +82,7 @@ pub fn authorization(user: &str, password: &str) -> HeaderValue {
 #[derive(Debug)]
 pub struct Endpoints {
     client: HttpClient,
+    connector: Connector,
     bases: Vec<String>,
     liveness: Arc<EndpointLiveness>,
     hints: Arc<Mutex<Hints>>,
@@ -169,6 +90,7 @@ pub struct Endpoints {
     url_user: Option<UrlCredentials>,
     current: AtomicUsize,
     timeout: Duration,
+    waits_for_cluster: bool,
     /// The `Authorization` header, if credentials are configured.
     authorization: Option<HeaderValue>,
     warn: fn(&str),
@@ -185,13 +107,15 @@ impl Endpoints {
         Endpoints::with_tls(bases, timeout, &ClientFiles::default())
     }
 
-    /// Like `new`, with the CA and client certificate files for `https://` endpoints. New connections use renewed files.
+    /// Like `new`, with the CA and client certificate files for TLS. New connections use renewed files. If any file is
+    /// given, an endpoint without a scheme [tries TLS first](Self::preferring_tls).
     pub fn with_tls(
         bases: &[String],
         timeout: Duration,
         files: &ClientFiles,
     ) -> Result<Endpoints, BadEndpoint> {
-        Endpoints::with_tls_config(bases, timeout, &|| files.reloading_config())
+        let has_files = *files != ClientFiles::default();
+        Endpoints::build(bases, timeout, &|| files.reloading_config(), has_files)
     }
 
     /// Like `new`, with a function that builds the TLS configuration. It is called only for `https://` endpoints.
@@ -200,8 +124,28 @@ impl Endpoints {
         timeout: Duration,
         tls_config: &dyn Fn() -> Result<ClientConfig, caucus_tls::Error>,
     ) -> Result<Endpoints, BadEndpoint> {
+        Endpoints::build(bases, timeout, tls_config, false)
+    }
+
+    /// Like `with_tls_config`, but an endpoint without a scheme tries TLS first. Such an endpoint falls back to plaintext,
+    /// with a [warning](Self::on_warning), only if it responds to the handshake with HTTP and has never completed one.
+    pub fn preferring_tls(
+        bases: &[String],
+        timeout: Duration,
+        tls_config: &dyn Fn() -> Result<ClientConfig, caucus_tls::Error>,
+    ) -> Result<Endpoints, BadEndpoint> {
+        Endpoints::build(bases, timeout, tls_config, true)
+    }
+
+    fn build(
+        bases: &[String],
+        timeout: Duration,
+        tls_config: TlsConfigSource<'_>,
+        prefers_tls: bool,
+    ) -> Result<Endpoints, BadEndpoint> {
         let bases = bases.iter().map(|base| base.trim());
-        let addresses = bases.filter(|base| !base.is_empty()).map(Address::parse);
+        let parse = |base| Address::parse(base, prefers_tls);
+        let addresses = bases.filter(|base| !base.is_empty()).map(parse);
         let addresses = addresses.collect::<Result<Vec<_>, _>>();
         let addresses = addresses.map_err(BadEndpoint::address)?;
         if addresses.is_empty() {
@@ -215,10 +159,14 @@ impl Endpoints {
                 "the URLs contain different credentials",
             ));
         }
+        let connector = Connector::new(&addresses, tls_config).map_err(|error| BadEndpoint {
+            message: error.to_string(),
+            is_tls: true,
+        })?;
         let bases: Vec<String> = addresses.into_iter().map(|address| address.base).collect();
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
-            .build(connector(&bases, tls_config)?);
+            .build(connector.clone());
         let header = |user: &UrlCredentials| {
             authorization(&user.name, user.password.as_deref().unwrap_or(""))
         };
@@ -226,9 +174,11 @@ impl Endpoints {
             liveness: Arc::new(EndpointLiveness::new(client.clone(), &bases)),
             hints: Arc::new(Mutex::new(Hints::new(&bases, HintPolicy::default()))),
             client,
+            connector,
             bases,
             current: AtomicUsize::new(0),
             timeout,
+            waits_for_cluster: false,
             authorization: url_user.as_ref().map(header),
             url_user,
             warn: |_| {},
@@ -257,9 +207,23 @@ impl Endpoints {
         }
     }
 
-    /// Sets the function that receives each `Caucus-Warning` header of a response.
+    /// Lets a program start while its cluster is down: the timeout applies only once a node has responded. Until then,
+    /// only a TLS failure at every endpoint or a call's own limit, such as the wait for a lock, ends the retries.
+    #[must_use]
+    pub fn wait_for_cluster(mut self) -> Endpoints {
+        self.waits_for_cluster = true;
+        self
+    }
+
+    fn awaits_first_response(&self) -> bool {
+        self.waits_for_cluster && !self.liveness.has_responded()
+    }
+
+    /// Sets the function that receives each `Caucus-Warning` header of a response, and the warnings about an invalid port
+    /// or a fallback to plaintext. The latter are also `tracing` events.
     #[must_use]
     pub fn on_warning(self, warn: fn(&str)) -> Endpoints {
+        self.connector.on_warning(warn);
         Endpoints { warn, ..self }
     }
 
@@ -317,6 +281,19 @@ impl Endpoints {
     /// Returns an endpoint's base URL.
     pub fn base(&self, index: usize) -> &str {
         &self.bases[index]
+    }
+
+    /// Returns the base URLs for a client of another protocol, with `http://` for each endpoint that
+    /// [falls back to plaintext](Self::preferring_tls).
+    pub async fn negotiated_bases(&self) -> Vec<String> {
+        let negotiated = self.bases.iter().map(|base| async move {
+            let url = base.parse().unwrap_or_default();
+            match timeout(self.timeout, self.connector.falls_back(&url)).await {
+                Ok(true) => base.replacen("https:", "http:", 1),
+                Ok(false) | Err(_) => base.clone(),
+            }
+        });
+        futures::future::join_all(negotiated).await
     }
 
     fn no_answer(&self, index: usize, reason: String, unsent: bool) -> Error {
@@ -475,56 +452,12 @@ impl Endpoints {
     }
 }
 
-fn problem(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Problem {
-    let is_problem = headers
-        .get(CONTENT_TYPE)
-        .is_some_and(|kind| kind == "application/problem+json");
-    let parsed = is_problem
-        .then(|| serde_json::from_slice(body).ok())
-        .flatten();
-    let is_text = headers
-        .get(CONTENT_TYPE)
-        .is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));
-    parsed.unwrap_or_else(|| Problem {
-        code: status.to_string(),
-        // A human-readable message from an intermediary.
-        detail: match body.len() <= LINE_BYTES_MAX && is_text {
-            true => String::from_utf8_lossy(body).trim().to_owned(),
-            false => String::new(),
-        },
-        // The error is not from Caucus itself, but perhaps from a proxy that has lost its backend.
-        retryable: status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS,
-    })
-}
-
-fn connector(
-    bases: &[String],
-    tls_config: &dyn Fn() -> Result<ClientConfig, caucus_tls::Error>,
-) -> Result<HttpsConnector<HttpConnector>, BadEndpoint> {
-    // Loading the system's trusted CAs is slow, so skip it without `https:` endpoints.
-    let config = match bases.iter().any(|base| base.starts_with("https:")) {
-        true => tls_config(),
-        false => config_without_roots(),
-    };
-    let config = config.map_err(|error| BadEndpoint {
-        message: error.to_string(),
-        is_tls: true,
-    })?;
-    let mut plain = HttpConnector::new();
-    plain.enforce_http(false);
-    Ok(HttpsConnectorBuilder::new()
-        .with_tls_config(config)
-        .https_or_http()
-        .enable_http1()
-        .wrap_connector(plain))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn normal(base: &str) -> Result<String, String> {
-        Address::parse(base).map(|address| address.base)
+        Address::parse(base, false).map(|address| address.base)
     }
 
     #[test]

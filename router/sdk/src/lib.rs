@@ -28,7 +28,11 @@
 //! [`Endpoints::with_hints`] disables this, or allows nodes beyond the configured endpoints.
 //!
 //! Endpoints that begin with `https://` use TLS and must present a certificate that the system trusts.
-//! [`Client::with_tls`] sets other CAs and a client certificate.
+//! [`Client::with_tls`] sets other CAs and a client certificate. With such files, an endpoint without a scheme
+//! [tries TLS first](Endpoints::preferring_tls).
+//!
+//! A client that has never reached a node fails as soon as every endpoint has refused the connection.
+//! [`Endpoints::wait_for_cluster`] lets a program start while its cluster is down.
 //!
 //! A [`serde_json::Value`] parses decimal numbers as floats and reorders object keys: `1.10` becomes `1.1`. To preserve
 //! a value exactly, use
@@ -38,10 +42,14 @@
 mod address;
 mod client;
 mod clock;
+mod connector;
+mod consumer;
+mod dial;
 mod election;
 mod endpoints;
 mod hints;
 mod hold;
+mod key;
 mod lease;
 mod lines;
 mod liveness;
@@ -54,11 +62,13 @@ mod watch;
 
 pub use caucus_tls::{ClientFiles, Identity, PemSection};
 pub use client::Client;
+pub use consumer::{Delivery, SharedConsumer};
 pub use election::{Campaign, Leadership};
 pub use endpoints::{
     Ask, BadEndpoint, BadHeader, BatchRetries, Endpoints, Error, Problem, authorization,
 };
 pub use hints::{AddressFilter, HintPolicy, Hints};
+pub use key::{is_altered_by_proxies, key_path};
 pub use lease::Lease;
 pub use lines::Lines;
 pub use lock::{Lock, LockRequest};

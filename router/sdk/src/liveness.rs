@@ -11,17 +11,15 @@ use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use bytes::Bytes;
 use caucus_sync::Backoff;
 use futures::future::{join, select_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::StatusCode;
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
+
+use crate::connector::HttpClient;
 
 /// The time for which a response proves that its endpoint is alive.
 pub(crate) const FRESH: Duration = Duration::from_secs(1);
@@ -43,8 +41,6 @@ const CONFIRMATIONS: usize = 2;
 
 pub(crate) const UNRESPONSIVE: &str = "the node is not responding";
 pub(crate) const ISOLATED: &str = "the node is not ready";
-
-pub(crate) type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
 /// The groups that a ready node must reach.
 #[derive(Debug, Clone, Copy)]

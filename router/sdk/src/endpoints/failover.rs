@@ -130,7 +130,7 @@ impl Endpoints {
         }
         tokio::select! {
             biased;
-            outcome = self.exchange(index, request, left) => FailoverAttempt::Ended(outcome),
+            outcome = self.renewed_exchange(index, request, left) => FailoverAttempt::Ended(outcome),
             () = sleep(left) => FailoverAttempt::Abandoned(timed_out(limit, false)),
             // Any other request has an unknown outcome once it is abandoned, so it gets its full timeout.
             reason = self.liveness.failure(index), if request.is_repeatable() => {
@@ -161,7 +161,7 @@ impl Endpoints {
             let sent = clock::now();
             match self.keep_alive(lease, ttl).await {
                 Err(error @ Error::NoAnswer { unsent: true, .. })
-                    if !self.liveness.has_responded() =>
+                    if !self.waits_for_cluster && !self.liveness.has_responded() =>
                 {
                     return Err(error);
                 }

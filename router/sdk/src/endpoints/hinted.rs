@@ -9,8 +9,9 @@ use hyper::{HeaderMap, Method};
 use tokio::time::{Instant, timeout};
 
 use super::{ANSWER_BYTES_MAX, Ask, EndpointFailure, Endpoints};
+use crate::connector::HttpClient;
 use crate::hints::{HintPolicy, Hints};
-use crate::liveness::{FRESH, HttpClient, PROBE_BYTES_MAX};
+use crate::liveness::{FRESH, PROBE_BYTES_MAX};
 
 /// The result of following a hint.
 pub(super) enum HintedAttempt {

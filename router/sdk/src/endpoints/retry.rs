@@ -12,7 +12,8 @@ use hyper::http::response::Parts;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::{Ask, Endpoints, Error, problem};
+use super::error::problem;
+use super::{Ask, Endpoints, Error};
 
 /// The pauses between rounds of attempts.
 pub(crate) const ROUND_BACKOFF: Backoff =
@@ -93,6 +94,15 @@ impl EndpointFailure {
 
     pub(super) fn is_response(&self) -> bool {
         self.error.code().is_some()
+    }
+
+    pub(super) fn is_transient(&self) -> bool {
+        !self.is_permanent && self.error.code() != Some("not_acquired")
+    }
+
+    /// Whether the connection broke after the request was sent.
+    pub(super) fn is_disconnect(&self) -> bool {
+        !self.is_response() && !self.is_unsent()
     }
 
     fn is_busy(&self) -> bool {
@@ -284,7 +294,12 @@ impl RetryState {
             RetryRule::SameNode => true,
             RetryRule::NextNode => self.failures.is_multiple_of(endpoints.len()),
         };
-        let awaits_cluster = self.is_batch || request.retry_limit == RetryLimit::Stream;
+        if endpoints.awaits_first_response() && request.retry_limit == RetryLimit::Timeout {
+            self.started = Instant::now();
+        }
+        let awaits_cluster = endpoints.waits_for_cluster
+            || self.is_batch
+            || request.retry_limit == RetryLimit::Stream;
         self.rejections +=
             usize::from(failure.is_tls() || (failure.is_unsent() && !awaits_cluster));
         let is_misconfigured =
@@ -313,6 +328,7 @@ impl RetryState {
     fn is_within_limit(&self, endpoints: &Endpoints, request: &Ask, pause: Duration) -> bool {
         let due = self.started.elapsed() + pause;
         match request.retry_limit {
+            RetryLimit::Timeout if endpoints.awaits_first_response() => true,
             RetryLimit::Timeout => due < endpoints.timeout.saturating_add(request.wait),
             RetryLimit::Time(time) => due < time,
             RetryLimit::Rounds(rounds) => self.backoff.retries() < rounds,
