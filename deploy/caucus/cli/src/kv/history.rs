@@ -2,9 +2,9 @@
 
 use std::io::IsTerminal as _;
 
+use caucus_sdk::key_path;
 use serde_json::value::RawValue;
 
-use super::key_path;
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::json::{JsonShape, Object};
@@ -36,8 +36,10 @@ pub struct HistoryArgs {
 
 /// Prints the history of a key.
 pub(super) async fn run(args: HistoryArgs) -> Result<(), Fatal> {
-    let path = format!("{}/history?limit={}", key_path(&args.key), args.limit);
-    let path = Query(path).with("below", args.below);
+    let path = Query(key_path(&args.key)).flag("history=true", true);
+    let path = path
+        .with("limit", Some(args.limit))
+        .with("below", args.below);
     let (endpoints, output) = (args.target.cluster.connect()?, args.target.output);
     let page = endpoints.send_for_text(&get(path.0)).await?;
     // Scripts select the columns of a table by position.

@@ -68,18 +68,3 @@ fn non_empty_prefix(prefix: &str) -> Result<String, &'static str> {
         prefix => Ok(prefix.to_owned()),
     }
 }
-
-fn key_path(key: &str) -> String {
-    format!("/v1/kv/{}", encoded(key))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn keys_are_one_segment_of_the_path() {
-        assert_eq!(
-            super::key_path("/a b/ü?.~"),
-            "/v1/kv/%2Fa%20b%2F%C3%BC%3F.~"
-        );
-    }
-}

@@ -5,11 +5,12 @@ use std::io::IsTerminal;
 use std::path::Path;
 use std::time::Duration;
 
+use caucus_sdk::{encoded, is_altered_by_proxies, key_path};
 use hyper::Method;
 use hyper::header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
+use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::{encoded, key_path};
 use crate::client_args::ClientArgs;
 use crate::endpoints::{Ask, Cluster};
 use crate::fatal::Fatal;
@@ -211,9 +212,12 @@ pub struct IncrementArgs {
 
 /// Increments an integer value.
 pub(super) async fn increment(args: IncrementArgs) -> Result<(), Fatal> {
-    let path = format!("{}/increment", key_path(&args.key));
-    let request = post(path, serde_json::json!({ "by": args.by }));
-    args.target.change(request).await
+    let operation = serde_json::json!({ "increment": { "key": args.key, "by": args.by } });
+    let request = post(
+        format!("/v1/kv/{}/increment", encoded(&args.key)),
+        serde_json::json!({ "by": args.by }),
+    );
+    update(&args.key, request, Some(operation), &args.target).await
 }
 
 /// Options of `caucus kv append`.
@@ -233,9 +237,55 @@ pub struct AppendArgs {
 /// Appends to a value.
 pub(super) async fn append_to(args: AppendArgs) -> Result<(), Fatal> {
     let tail = bytes_of(&args.tail)?;
-    let path = format!("{}/append", key_path(&args.key));
-    let request = Ask::new(Method::POST, path).body(tail);
-    args.target.change(request).await
+    let text = std::str::from_utf8(&tail).ok();
+    let operation =
+        text.map(|text| serde_json::json!({ "append": { "key": args.key, "text": text } }));
+    let path = format!("/v1/kv/{}/append", encoded(&args.key));
+    update(
+        &args.key,
+        Ask::new(Method::POST, path).body(tail),
+        operation,
+        &args.target,
+    )
+    .await
+}
+
+/// Sends an increment or an append, and prints the record. Their routes have no `key64`, so a key that a proxy could alter
+/// uses the equivalent `operation` of a transaction, if one exists and fits in a request.
+async fn update(
+    key: &str,
+    request: Ask,
+    operation: Option<Value>,
+    target: &ClientArgs,
+) -> Result<(), Fatal> {
+    let operation = operation.filter(|_| is_altered_by_proxies(key));
+    let txn = operation.map(|operation| serde_json::json!({ "then": [operation] }).to_string());
+    let txn = txn.filter(|txn| request::check_size("the transaction", txn.len()).is_ok());
+    let request = txn.as_ref().map_or(request, |txn| post("/v1/txn", txn));
+    let client = target.cluster.client()?;
+    let response = client.once_for_text(request.with_key_fallback()).await?;
+    let record = match txn {
+        Some(_) => changed_record(&response),
+        None => Some(&*response),
+    };
+    let record = record.ok_or_else(|| {
+        Fatal::failed(
+            "results_forgotten: the write committed, but its result is no longer available",
+        )
+    })?;
+    let written = json::field(&json::fields(record), "key");
+    match written.and_then(|it| serde_json::from_str::<String>(it.get()).ok()) {
+        Some(written) if written != key => Err(Fatal::failed(format!(
+            "a proxy has altered the key, so the write was applied to `{written}`"
+        ))),
+        Some(_) | None => target.output.print(&record),
+    }
+}
+
+/// Returns the record that the only operation of a transaction has changed.
+fn changed_record(response: &RawValue) -> Option<&RawValue> {
+    let results = json::items(json::field(&json::fields(response), "results")?);
+    json::field(&json::fields(results.first()?), "changed")
 }
 
 /// Options of `caucus kv list`.
