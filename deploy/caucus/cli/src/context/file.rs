@@ -13,6 +13,13 @@ use crate::endpoints::expand_home;
 use crate::fatal::Fatal;
 use crate::text;
 
+/// The errors that mean that no contexts exist. A service account may have no accessible home directory.
+const ABSENT: [ErrorKind; 3] = [
+    ErrorKind::NotFound,
+    ErrorKind::NotADirectory,
+    ErrorKind::PermissionDenied,
+];
+
 /// The contents of the file.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
@@ -45,6 +52,19 @@ fn location() -> Option<PathBuf> {
         let base = base.or_else(|| Some(path("HOME")?.join(".config")))?;
         Some(base.join("caucus/contexts.toml"))
     })
+}
+
+/// Warns if `CAUCUS_CONTEXTS_FILE` names a file that counts as absent. A path below `/dev/null` disables contexts on purpose.
+pub(super) fn warn_if_unreadable() {
+    let path = PathBuf::from(std::env::var_os("CAUCUS_CONTEXTS_FILE").unwrap_or_default());
+    if !path.as_os_str().is_empty()
+        && !path.starts_with("/dev/null")
+        && let Err(error) = fs::metadata(&path)
+        && ABSENT.contains(&error.kind())
+    {
+        let path = path.display();
+        crate::notice!("warning: CAUCUS_CONTEXTS_FILE: {path}: {error}; no context applies");
+    }
 }
 
 /// Resolves a file name of a context. A relative name is looked up beside the contexts first.
@@ -83,14 +103,8 @@ impl ContextFile {
 
     /// Returns the contexts and their text.
     fn read(path: &Path) -> Result<(ContextFile, String), Fatal> {
-        // A service account may have no accessible home directory.
-        let absent = [
-            ErrorKind::NotFound,
-            ErrorKind::NotADirectory,
-            ErrorKind::PermissionDenied,
-        ];
         let metadata = match fs::metadata(path) {
-            Err(error) if absent.contains(&error.kind()) => return Ok(Default::default()),
+            Err(error) if ABSENT.contains(&error.kind()) => return Ok(Default::default()),
             other => other.map_err(|error| file_error(path, error))?,
         };
         if !metadata.is_file() {

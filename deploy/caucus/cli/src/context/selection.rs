@@ -3,7 +3,7 @@
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
-use super::file::{ContextFile, resolved};
+use super::file::{ContextFile, resolved, warn_if_unreadable};
 use crate::endpoints::{Cluster, variable};
 use crate::fatal::Fatal;
 
@@ -35,6 +35,7 @@ impl ContextSelection {
             (Some(ValueSource::CommandLine | ValueSource::EnvVariable), false) => return Ok(()),
             _ => {}
         }
+        warn_if_unreadable();
         let file = ContextFile::load()?;
         let Some(name) = self.matches.get_one("context").or(file.current.as_ref()) else {
             return Ok(());
