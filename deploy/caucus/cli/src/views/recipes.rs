@@ -48,6 +48,12 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
                 "Retention has removed {skipped} of the unacknowledged messages.",
             );
         }
+        if v.response["times"].as_u64() > Some(1) {
+            v.say_as(
+                Tone::Warning,
+                "These messages have been delivered {times} times.",
+            );
+        }
         v.list("messages", MESSAGE, "No messages are available.")
     }),
     ("topic ack", |v| {
