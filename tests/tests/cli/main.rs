@@ -2,6 +2,7 @@
 
 mod commands;
 mod compatibility;
+mod connections;
 mod contexts;
 mod dev;
 mod doctor;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use caucus_cli::endpoints::{SignIn, TlsArgs, listed};
+use caucus_cli::endpoints::{SignIn, TlsArgs, connect, listed};
 use caucus_tls::Connector;
 use clap::ValueEnum;
 use http::HeaderValue;
@@ -239,6 +239,18 @@ impl Args {
     pub(super) fn authorization(&self) -> Option<HeaderValue> {
         let (user, password) = self.sign_in.credentials().ok()??;
         Some(caucus_sdk::authorization(user, password))
+    }
+
+    /// With TLS options, gives each endpoint without a scheme the one that other commands would use.
+    pub(super) async fn with_schemes(mut self) -> Result<Self, Error> {
+        let files = self.tls.files();
+        let lacks_scheme = self.endpoints.iter().any(|it| !it.contains("://"));
+        if lacks_scheme && files != Default::default() && self.target != BenchTarget::Zookeeper {
+            let endpoints = connect(&self.endpoints, crate::rust_client::REQUEST_TIMEOUT, &files);
+            let endpoints = endpoints.map_err(|fatal| Error::Options(fatal.message))?;
+            self.endpoints = endpoints.negotiated_bases().await;
+        }
+        Ok(self)
     }
 
     /// Fills in the defaults that depend on other options, and rejects invalid combinations.

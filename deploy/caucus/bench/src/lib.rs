@@ -56,7 +56,7 @@ pub fn run(args: Args, is_development_build: bool) -> Result<(), Fatal> {
 }
 
 async fn measure(args: Args, is_development_build: bool) -> Result<(), Error> {
-    let args = Arc::new(args.validate()?);
+    let args = Arc::new(args.validate()?.with_schemes().await?);
     let print = |text: String| {
         if is_development_build {
             caucus_cli::notice!(

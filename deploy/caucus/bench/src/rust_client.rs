@@ -10,7 +10,7 @@ use crate::target::BenchConnection;
 use crate::workload::Request;
 
 /// The library's default, which includes the retries.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One instance of the library. Logical clients share it, like the tasks of one application.
 #[derive(Clone)]

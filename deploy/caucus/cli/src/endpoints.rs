@@ -112,7 +112,6 @@ impl Cluster {
     /// Returns the endpoints, ready to send requests. Connections are opened lazily.
     pub fn connect(&self) -> Result<Endpoints, Fatal> {
         let endpoints = connect(&self.endpoints, self.timeout, &self.tls.files())?;
-        let endpoints = endpoints.on_warning(|warning| crate::notice!("warning: {warning}"));
         let endpoints =
             endpoints.on_failover(|error| crate::notice!("{error}; trying another node"));
         Ok(match self.credentials(&endpoints)? {
@@ -133,7 +132,8 @@ impl Cluster {
     }
 }
 
-pub(crate) fn connect(
+/// Returns the endpoints without credentials. With TLS files, an endpoint without a scheme tries TLS first.
+pub fn connect(
     bases: &[String],
     timeout: Duration,
     files: &ClientFiles,
@@ -146,7 +146,11 @@ pub(crate) fn connect(
             FIRST.get_or_init(|| (files.clone(), config.clone()));
         }),
     };
-    let endpoints = Endpoints::with_tls_config(bases, timeout, &config);
+    let endpoints = match *files == ClientFiles::default() {
+        true => Endpoints::with_tls_config(bases, timeout, &config),
+        false => Endpoints::preferring_tls(bases, timeout, &config),
+    };
+    let endpoints = endpoints.map(|it| it.on_warning(|text| crate::notice!("warning: {text}")));
     // A TLS error names its file.
     endpoints.map_err(|bad| match bad.is_tls() {
         true => Fatal::setup(bad.to_string()),

@@ -43,14 +43,13 @@ pub(super) async fn watch(cluster: &Value, options: &Cluster, watch: Duration) -
         Some((node["node"].as_u64()?, address.to_owned()))
     });
     let nodes: Vec<(u64, String)> = nodes.collect();
-    let is_tls = options
-        .endpoints
-        .iter()
-        .any(|url| url.starts_with("https:"));
-    let scheme = if is_tls { "https" } else { "http" };
+    let has = |prefix: &str| options.endpoints.iter().any(|url| url.starts_with(prefix));
+    // Without a scheme, the TLS options decide, as for the given endpoints.
+    let scheme = ["https://", "http://"].into_iter().find(|it| has(it));
+    let scheme = scheme.unwrap_or_default();
     let timeout = options.timeout.min(SCRAPE_TIMEOUT);
     let scrape_all = || {
-        let urls = nodes.iter().map(|(_, at)| format!("{scheme}://{at}"));
+        let urls = nodes.iter().map(|(_, at)| format!("{scheme}{at}"));
         join_all(urls.map(|url| scrape(url, timeout, options.tls.clone(), begun)))
     };
     let before = scrape_all().await;

@@ -98,14 +98,14 @@ impl EtcdStore {
     }
 
     /// Creates a client for the target cluster, with the user's credentials.
-    pub(super) fn target(cluster: &Cluster) -> Result<EtcdStore, Fatal> {
+    pub(super) async fn target(cluster: &Cluster) -> Result<EtcdStore, Fatal> {
         let endpoints = cluster.connect()?;
-        let urls = (0..endpoints.len()).map(|index| endpoints.base(index).to_owned());
+        let urls = endpoints.negotiated_bases().await;
         let header = cluster.credentials(&endpoints)?;
         let header = header.map(|(user, password)| caucus_sdk::authorization(&user, &password));
         Ok(EtcdStore {
             authorization: Mutex::new(header.and_then(|header| header.as_bytes().try_into().ok())),
-            ..EtcdStore::new(&urls.collect::<Vec<_>>(), cluster.tls.files())?
+            ..EtcdStore::new(&urls, cluster.tls.files())?
         })
     }
 

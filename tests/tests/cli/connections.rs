@@ -1,0 +1,226 @@
+//! The connections of the command line and the Rust client: TLS, proxies, silence and outages.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use caucus_sdk::{Client, Endpoints};
+use caucus_tests::cluster::{DevCluster, Options};
+use caucus_tests::guarded::SecureCluster;
+use caucus_tests::process::{command, finish, run_at};
+use caucus_tests::wait::{LIMIT, wait_until};
+use serde_json::json;
+use tokio::runtime::Runtime;
+use tokio::time::timeout;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A TCP proxy that can silence its open connections.
+struct Proxy {
+    address: String,
+    /// A connection forwards data only while this number is unchanged.
+    silences: Arc<AtomicUsize>,
+}
+
+impl Proxy {
+    /// `rewrite` receives each chunk of data from a client.
+    fn start(node: String, rewrite: fn(&[u8]) -> Vec<u8>) -> Proxy {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("an address").to_string();
+        let silences = Arc::<AtomicUsize>::default();
+        let shared = silences.clone();
+        std::thread::spawn(move || -> io::Result<()> {
+            loop {
+                let (client, server) = (listener.accept()?.0, TcpStream::connect(&node)?);
+                forward(client.try_clone()?, server.try_clone()?, &shared, rewrite);
+                forward(server, client, &shared, <[u8]>::to_vec);
+            }
+        });
+        Proxy { address, silences }
+    }
+}
+
+fn forward(
+    mut from: TcpStream,
+    mut to: TcpStream,
+    silences: &Arc<AtomicUsize>,
+    rewrite: fn(&[u8]) -> Vec<u8>,
+) {
+    let (silences, initial) = (silences.clone(), silences.load(Ordering::SeqCst));
+    std::thread::spawn(move || -> io::Result<()> {
+        let mut chunk = [0; 8192];
+        loop {
+            match (
+                from.read(&mut chunk)?,
+                silences.load(Ordering::SeqCst) == initial,
+            ) {
+                (0, true) => return to.shutdown(Shutdown::Both),
+                (0, false) => return Ok(()),
+                (length, true) => to.write_all(&rewrite(&chunk[..length]))?,
+                (_, false) => {}
+            }
+        }
+    });
+}
+
+fn endpoints_of(address: &str) -> Endpoints {
+    Endpoints::new(&[address.to_owned()], TIMEOUT).expect("a valid endpoint")
+}
+
+#[test]
+fn an_endpoint_without_a_scheme_prefers_tls() {
+    let (secure, plain) = (
+        SecureCluster::start(1),
+        DevCluster::start(Options::nodes(1)),
+    );
+    let put = format!("kv put /a 1 --cacert {}", secure.ca.display());
+    let signed_in = format!("{put} --user {}", SecureCluster::ROOT);
+    let encrypted = run_at(&secure.cluster.address(1), &signed_in[..]);
+    assert_eq!((encrypted.code, &encrypted.stderr[..]), (Some(0), ""));
+    let address = plain.address(1);
+    run_at(&address, &put[..]).assert_stderr(0, &["warning", "is not encrypted"]);
+    run_at(&address, "kv put /a 1 --cacert /dev/null/ca.crt").assert_stderr(0, &["ca.crt"]);
+    run_at(&format!("https://{address}"), &put[..]).fails(1, &[]);
+    // Neither an untrusted certificate nor another protocol permits the fallback.
+    let unverified = run_at(
+        &secure.cluster.address(1),
+        "kv put /a 1 --cacert /dev/null/ca.crt",
+    );
+    unverified.assert_stderr(1, &["certificate"]);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let other = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            _ = stream
+                .write_all(b"220 ready\r\n")
+                .and_then(|()| stream.read_to_end(&mut Vec::new()));
+        }
+    });
+    let refused = run_at(&other, &put[..]);
+    assert!(
+        refused.code == Some(1) && !refused.stderr.contains("warning"),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn an_invalid_port_and_a_missing_contexts_file_cause_warnings() {
+    let home = tempfile::tempdir().unwrap();
+    let run = |args: &str| {
+        let file = home.path().join("contexts.toml");
+        finish(command(args).env("CAUCUS_CONTEXTS_FILE", file))
+    };
+    run("kv get /a --context a").assert_stderr(2, &["warning: CAUCUS_CONTEXTS_FILE"]);
+    run("context set a --endpoints 127.0.0.1:74000").assert_stderr(0, &["an invalid port"]);
+}
+
+#[test]
+fn a_proxy_that_merges_slashes_changes_no_key() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let proxy = Proxy::start(cluster.address(1), |chunk| {
+        let text = String::from_utf8_lossy(chunk).replace("/v1/kv/%2F", "/v1/kv/");
+        text.into_bytes()
+    });
+    let run = |args: &str| run_at(&proxy.address, args);
+    run("kv put /a x").succeeds();
+    assert_eq!(run("kv append /a y -o json").json()["value"], "xy");
+    assert_eq!(run("kv increment /n --by 2 -o json").json()["key"], "/n");
+    assert_eq!(run("kv get /a").succeeds(), "xy");
+    assert_eq!(
+        run("kv history /a -o json").json()["changes"][1]["value"],
+        "x"
+    );
+    assert_eq!(run("kv del /a -o json").json()["deleted"], 1);
+    let client = Client::of(endpoints_of(&proxy.address));
+    Runtime::new().unwrap().block_on(async {
+        assert_eq!(client.get_bytes("/n").await.unwrap().unwrap(), "2");
+        client.put("/b", &json!(1)).await.unwrap();
+        assert_eq!(client.get("/b").await.unwrap().unwrap()["key"], "/b");
+        assert!(client.delete("/n").await.unwrap());
+    });
+}
+
+#[test]
+fn a_waiter_with_one_silent_endpoint_keeps_its_position() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let (proxy, mut node) = (
+        Proxy::start(cluster.address(1), <[u8]>::to_vec),
+        cluster.client(1),
+    );
+    let held = node
+        .post("/v1/locks/a/acquire", &json!({"ttl": 600}))
+        .done();
+    let runtime = Runtime::new().unwrap();
+    let request = Client::of(endpoints_of(&proxy.address))
+        .lock("a")
+        .ttl(TIMEOUT * 3);
+    let waiter = runtime.spawn(request.wait(LIMIT * 10).acquire());
+    let mut key = json!(null);
+    wait_until("the waiter's entry", LIMIT, || {
+        key = node.get("/v1/locks/a").done()["waiters"][0]["key"].clone();
+        key.is_string()
+    });
+    proxy.silences.fetch_add(1, Ordering::SeqCst);
+    node.post("/v1/locks/a/release", &held).done();
+    let lock = runtime.block_on(async { timeout(LIMIT, waiter).await });
+    assert_eq!(key, lock.unwrap().unwrap().unwrap().key());
+}
+
+#[test]
+fn a_renewed_wait_ends_and_leaves_the_queue() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let (mut node, runtime) = (cluster.client(1), Runtime::new().unwrap());
+    node.post("/v1/locks/a/acquire", &json!({"ttl": 600}))
+        .done();
+    let request = Client::of(endpoints_of(&cluster.address(1)))
+        .lock("a")
+        .ttl(TIMEOUT * 2);
+    let error = runtime
+        .block_on(request.wait(TIMEOUT * 5 / 2).acquire())
+        .unwrap_err();
+    assert_eq!(error.code(), Some("not_acquired"));
+    wait_until("an empty queue", LIMIT, || {
+        node.get("/v1/locks/a").done()["waiters"] == json!([])
+    });
+}
+
+#[test]
+fn a_client_can_wait_for_its_cluster() {
+    let mut cluster = DevCluster::start(Options::nodes(1));
+    cluster.kill(1);
+    let (runtime, address) = (Runtime::new().unwrap(), cluster.address(1));
+    let impatient = Client::of(endpoints_of(&address));
+    assert!(runtime.block_on(impatient.election("a").lead()).is_err());
+    let client = Client::of(endpoints_of(&address).wait_for_cluster());
+    let read = runtime.block_on(async { timeout(TIMEOUT * 3 / 2, client.get("a")).await });
+    assert!(read.is_err(), "{read:?}");
+    let candidate = runtime.spawn(client.election("a").lead());
+    cluster.revive(1);
+    runtime.block_on(candidate).unwrap().unwrap();
+}
+
+#[test]
+fn a_worker_sees_the_number_of_deliveries() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let (mut node, runtime) = (cluster.client(1), Runtime::new().unwrap());
+    node.put("/v1/topics/t/consumers/c", &json!({"shared": true}))
+        .done();
+    run_at(&cluster.address(1), "topic publish t bad").succeeds();
+    let consumer = Client::of(endpoints_of(&cluster.address(1))).shared_consumer("t", "c", "m");
+    let fetch = || {
+        runtime
+            .block_on(consumer.fetch(1, Duration::from_millis(100)))
+            .unwrap()
+            .pop()
+    };
+    assert_eq!(fetch().unwrap().deliveries, 1);
+    let second = caucus_tests::wait::wait_for("a redelivery", LIMIT, fetch);
+    assert_eq!(
+        (second.deliveries, &second.message["value"]),
+        (2, &json!("bad"))
+    );
+    runtime.block_on(consumer.ack(&second)).unwrap();
+    assert_eq!(node.get("/v1/topics/t/consumers/c").done()["acked"], 1);
+}
