@@ -3,7 +3,7 @@
 use caucus_api::placement::consistency_request::Step;
 use caucus_api::placement::{ConsistencyRequest, ConsistencyResponse};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_ring::GroupId;
+use caucus_ring::{GroupId, NodeId};
 use futures::future::join_all;
 use tokio::time::{Duration, Instant};
 
@@ -21,6 +21,23 @@ impl Router {
         start: bool,
         deadline: Instant,
     ) -> Result<ConsistencyResponse, PlacementError> {
+        let nodes = self.consistency_by_node(group, start, deadline).await?;
+        Ok(ConsistencyResponse {
+            is_checking: nodes.iter().any(|(_, it)| it.is_checking),
+            last: (nodes.into_iter().filter_map(|(_, it)| it.last))
+                .max_by_key(|check| (check.index, check.time_ms)),
+            ..ConsistencyResponse::default()
+        })
+    }
+
+    /// Like [`Router::consistency`], but returns the state of each node that has responded. With `start`, the list contains
+    /// only the nodes that run the check. The list is never empty.
+    pub async fn consistency_by_node(
+        &self,
+        group: GroupId,
+        start: bool,
+        deadline: Instant,
+    ) -> Result<Vec<(NodeId, ConsistencyResponse)>, PlacementError> {
         let unavailable = |last: &str| PlacementError::Unavailable {
             last: last.to_owned(),
         };
@@ -38,24 +55,26 @@ impl Router {
         let limit = NODE_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
         let nodes = replicas.filter_map(|replica| map.node(replica.node));
         let client = &self.shared.placement;
-        let calls = nodes.map(|it| client.call_replica(&it.peer_address, request.clone(), limit));
-        let mut merged = None;
-        for response in join_all(calls).await {
-            // After a start, only the leader's previous result is known to precede the new check.
+        let nodes = Vec::from_iter(nodes);
+        let calls = nodes.iter();
+        let calls = calls.map(|it| client.call_replica(&it.peer_address, request.clone(), limit));
+        let responses = join_all(calls).await;
+        let mut states = Vec::new();
+        for (node, response) in nodes.iter().zip(responses) {
             if let Ok(PlacementResponseBody::Consistency(response)) = response
                 && (response.is_checking || !start)
             {
-                let merged = merged.get_or_insert_with(ConsistencyResponse::default);
-                merged.is_checking |= response.is_checking;
-                let checks = merged.last.take().into_iter().chain(response.last);
-                merged.last = checks.max_by_key(|check| (check.index, check.time_ms));
+                states.push((node.id, *response));
             }
         }
-        merged.ok_or_else(|| match start {
-            true => {
-                unavailable("the group has no reachable leader that supports consistency checks")
-            }
-            false => unavailable("no replica that supports consistency checks has responded"),
-        })
+        match (states.is_empty(), start) {
+            (false, _) => Ok(states),
+            (true, true) => Err(unavailable(
+                "the group has no reachable leader that supports consistency checks",
+            )),
+            (true, false) => Err(unavailable(
+                "no replica that supports consistency checks has responded",
+            )),
+        }
     }
 }

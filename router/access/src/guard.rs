@@ -419,21 +419,22 @@ impl Frontend {
         Ok(operated)
     }
 
-    /// Returns the state of a group's consistency checks, which requires the `status` privilege. With `start`, also
-    /// starts a check, which requires the `rebalance` privilege and is audited.
+    /// Returns the state of a group's consistency checks by node, which requires the `status` privilege. With `start`,
+    /// also starts a check, which requires the `rebalance` privilege and is audited.
     pub async fn consistency(
         &self,
         group: GroupId,
         start: bool,
         deadline: Instant,
-    ) -> Result<ConsistencyResponse, PlacementError> {
+    ) -> Result<Vec<(NodeId, ConsistencyResponse)>, PlacementError> {
         let duty = match start {
             true => ClusterPrivilege::Rebalance,
             false => ClusterPrivilege::Status,
         };
         let about = || format!("Verify({group})");
         let line = self.admit_to_placement(duty, about, deadline).await?;
-        let work = self.shared.router.consistency(group, start, deadline);
+        let router = &self.shared.router;
+        let work = router.consistency_by_node(group, start, deadline);
         audited(line, work.await)
     }
 

@@ -31,10 +31,13 @@ pub(super) fn schema() -> Value {
         )
         .numbers("index time_ms")
         .texts("detail");
+    let last = or_null(check.named("ConsistencyCheck"));
+    let node = fields().numbers("node").has("last", last.clone());
     fields()
         .numbers("group")
         .booleans("running")
-        .has("last", or_null(check.named("ConsistencyCheck")))
+        .has("last", last)
+        .list("nodes?", node)
         .named("Consistency")
 }
 
@@ -55,17 +58,27 @@ async fn describe(
     deadline: Instant,
 ) -> Result<Value, Problem> {
     let group = any_group(frontend, named)?;
-    let state = frontend.consistency(GroupId(group), start, deadline).await;
-    let state = state.map_err(|error| match error {
+    let nodes = frontend.consistency(GroupId(group), start, deadline).await;
+    let nodes = nodes.map_err(|error| match error {
         PlacementError::Unavailable { last } | PlacementError::NotSent(last) => {
             Problem::new(Code::Unavailable, last)
         }
         error => Problem::new(Code::Unavailable, error.to_string()),
     })?;
-    Ok(json!({ "group": group, "running": state.is_checking, "last": state.last.map(last) }))
+    let checks = nodes.iter().filter_map(|(_, state)| state.last.as_ref());
+    let latest = checks.max_by_key(|check| (check.index, check.time_ms));
+    let rows = nodes
+        .iter()
+        .map(|(node, state)| json!({ "node": node.0, "last": state.last.as_ref().map(last) }));
+    Ok(json!({
+        "group": group,
+        "running": nodes.iter().any(|(_, state)| state.is_checking),
+        "last": latest.map(last),
+        "nodes": Vec::from_iter(rows),
+    }))
 }
 
-fn last(check: ConsistencyCheck) -> Value {
+fn last(check: &ConsistencyCheck) -> Value {
     json!({
         "result": check.result(),
         "index": check.index,
@@ -89,7 +102,7 @@ mod tests {
                 is_partial: !is_unreconciled,
                 ..ConsistencyCheck::default()
             };
-            assert_eq!(last(check)["result"], result);
+            assert_eq!(last(&check)["result"], result);
         }
     }
 }

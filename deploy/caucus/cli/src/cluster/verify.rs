@@ -9,6 +9,7 @@ use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::request::get;
+use crate::terminal::items;
 
 /// The number of consecutive polls without a running check or a new result after which the check counts as interrupted.
 const IDLE_POLLS_MAX: u32 = 20;
@@ -82,10 +83,11 @@ async fn verify(target: &ClientArgs, group: u64) -> Result<Value, Fatal> {
         idle_polls += 1;
         match endpoints.send_for_json(&status).await {
             Ok(now) if now["running"] == true => idle_polls = 0,
-            Ok(now) if is_later(&now["last"], &before["last"]) => {
-                return Ok(now["last"].clone());
+            Ok(now) => {
+                if let Some(check) = new_result(&now, &before) {
+                    return Ok(check.clone());
+                }
             }
-            Ok(_) => {}
             Err(error) if error.is_retryable() => {}
             Err(error) => return Err(error.into()),
         }
@@ -93,6 +95,22 @@ async fn verify(target: &ClientArgs, group: u64) -> Result<Value, Fatal> {
     Ok(incomplete(
         "the group's leader stopped during the check".to_owned(),
     ))
+}
+
+/// Returns the result of the check that the response `started` has accepted. Only the nodes that run the check count,
+/// because another replica can have the result of an earlier check that the leader has missed.
+fn new_result<'a>(now: &'a Value, started: &Value) -> Option<&'a Value> {
+    if !(now["nodes"].is_array() && started["nodes"].is_array()) {
+        // An earlier release reports only the latest result of all nodes.
+        return Some(&now["last"]).filter(|check| is_later(check, &started["last"]));
+    }
+    let is_new = |node: &&Value| {
+        let mut leaders = items(&started["nodes"]).iter();
+        leaders.any(|it| it["node"] == node["node"] && is_later(&node["last"], &it["last"]))
+    };
+    let nodes = items(&now["nodes"]).iter().filter(is_new);
+    let checks = nodes.map(|node| &node["last"]);
+    checks.max_by_key(|check| (check["index"].as_u64(), check["time_ms"].as_u64()))
 }
 
 /// Whether a check follows another. Without the leader, a poll can return an older result. Either field suffices, because a
