@@ -261,6 +261,7 @@ fn top_view() -> Operation {
         "Lists the busiest groups, vnodes, directories or keys",
     )
     .shows(top::top)
+    .more("For directories and keys, a `Caucus-Warning` header names each node that did not report its keys.")
     .query(&["by", "limit"])
     .param(
         "by",

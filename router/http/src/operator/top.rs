@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use caucus_access::Frontend;
+use caucus_activity::MissingReason;
 use caucus_api::placement::{Load, VnodeLoad};
-use caucus_ring::ClusterMap;
+use caucus_ring::{ClusterMap, NodeId};
+use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -13,6 +15,7 @@ use crate::activity::ActivityQuery;
 use crate::call::HttpCall;
 use crate::params::impossible;
 use crate::problem::{Code, Problem};
+use crate::reply::{self, Answer};
 
 /// The default number of rows.
 const ROWS: usize = 20;
@@ -20,18 +23,28 @@ pub(super) const ROWS_MAX: usize = 1000;
 /// The weight of a write relative to a read when rows are ranked.
 const WRITE_COST: f32 = 4.0;
 
-pub(super) async fn top(call: HttpCall<'_>) -> Result<Value, Problem> {
+/// The rows, and the nodes that are missing from them.
+type Ranking = (Vec<Value>, Vec<(NodeId, MissingReason)>);
+
+/// The body is a list, so a `Caucus-Warning` header names each node whose keys are missing.
+pub(super) async fn top(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let rows = call.params.number("limit", 1..=ROWS_MAX)?.unwrap_or(ROWS);
     let (frontend, names) = (&call.views.system, KeyNames::of(call.frontend));
     let query = || ActivityQuery::begin(frontend, call.params);
-    let rows = match call.params.text("by")? {
-        None | Some("group") => by_load(frontend, rows, groups).await?,
-        Some("vnode") => by_load(frontend, rows, vnodes).await?,
+    let (rows, missing) = match call.params.text("by")? {
+        None | Some("group") => (by_load(frontend, rows, groups).await?, Vec::new()),
+        Some("vnode") => (by_load(frontend, rows, vnodes).await?, Vec::new()),
         Some("directory") => directories(&query().await?, rows, &names).await?,
         Some("key") => keys(&query().await?, rows, &names).await?,
         Some(_) => return Err(impossible("by", "`group`, `vnode`, `directory` or `key`")),
     };
-    Ok(rows.into())
+    let mut answer = reply::value(StatusCode::OK, &rows.into());
+    for (NodeId(node), _) in missing {
+        let warning = format!("node {node} did not report its keys, so the ranking omits them");
+        let warning = HeaderValue::try_from(warning).expect("the text is ASCII");
+        answer.headers_mut().append("caucus-warning", warning);
+    }
+    Ok(answer)
 }
 
 /// Ranks the load that the placement leader has recorded.
@@ -85,8 +98,8 @@ async fn directories(
     query: &ActivityQuery<'_>,
     rows: usize,
     names: &KeyNames,
-) -> Result<Vec<Value>, Problem> {
-    let (keys, _) = query.hot_keys(usize::MAX).await?;
+) -> Result<Ranking, Problem> {
+    let (keys, missing) = query.hot_keys(usize::MAX).await?;
     let mut directories = BTreeMap::<&[u8], f32>::new();
     for (_, reported) in &keys {
         let end = reported.key.iter().rposition(|byte| *byte == b'/');
@@ -103,15 +116,15 @@ async fn directories(
             names.write(&mut row, "directory", directory);
             row
         });
-    Ok(rows.collect())
+    Ok((rows.collect(), missing))
 }
 
 async fn keys(
     query: &ActivityQuery<'_>,
     rows: usize,
     names: &KeyNames,
-) -> Result<Vec<Value>, Problem> {
-    let (keys, _) = query.hot_keys(rows).await?;
+) -> Result<Ranking, Problem> {
+    let (keys, missing) = query.hot_keys(rows).await?;
     let rows = keys.iter().map(|(_, reported)| {
         let (_, group) = query.map.locate(&reported.key);
         let mut row = json!({
@@ -122,7 +135,7 @@ async fn keys(
         names.write(&mut row, "key", &reported.key);
         row
     });
-    Ok(rows.collect())
+    Ok((rows.collect(), missing))
 }
 
 fn cost(reported: &VnodeLoad) -> f32 {

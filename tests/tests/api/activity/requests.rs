@@ -165,6 +165,13 @@ fn responses_are_partial(cluster: &DevCluster) {
     for response in &responses {
         assert_eq!(response["missing"], missing);
     }
+    for by in ["key", "directory"] {
+        let top = run_at(
+            &format!("http://{}", cluster.address(1)),
+            &format!("top --by {by}"),
+        );
+        top.assert_stderr(0, &["node 2 did not report", "node 3 did not report"]);
+    }
     assert!(is_positive(
         &responses[0]["current"]["http"]["errors_per_s"]
     ));

@@ -87,7 +87,8 @@ async fn print_samples(args: Top) -> Result<(), Fatal> {
 
 /// Shows samples. The terminal's modes stay unchanged, so no signal requires a cleanup.
 async fn show_on_terminal(args: &Top, path: String) -> Result<(), Fatal> {
-    let endpoints = args.target.cluster.connect()?;
+    // The view marks the missing nodes itself, and a warning would displace its lines.
+    let endpoints = args.target.cluster.connect()?.on_warning(|_| ());
     let (traffic, load) = (get("/v1/traffic?window=300&step=10"), get(path));
     let (traffic, load) = (traffic.fail_fast(), load.fail_fast());
     let is_live = !args.once && terminal::can_redraw();
