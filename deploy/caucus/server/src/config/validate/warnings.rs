@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use toml::Table;
+use toml::{Table, Value};
 
 use crate::config::{Config, NodeRole, PeerTls};
 
@@ -37,6 +37,7 @@ impl Config {
         }
         warnings.extend(self.idempotency.rate_warning());
         warnings.extend(self.cluster_wide_limits());
+        warnings.extend(self.stray_characters());
         warnings.extend(self.unused_settings());
         warnings.extend(self.tls.pipes().into_iter().map(|field| {
             format!("{field}: the file is a pipe, so its port reloads neither certificates nor revocation lists")
@@ -119,26 +120,60 @@ impl Config {
         disabled.map(|it| (it.1, it.2)).collect()
     }
 
-    /// Returns a warning for each setting of a disabled feature that differs from its default.
-    fn unused_settings(&self) -> Vec<String> {
-        let table =
-            |config: &Config| Table::try_from(config).expect("every field serializes to TOML");
-        let (own, defaults) = (table(self), table(&Config::default()));
-        let (disabled, mut warnings) = (self.disabled_features(), Vec::new());
-        for (section, fields) in &own {
+    /// Returns the name and the value of each setting.
+    fn settings(&self) -> Vec<(String, Value)> {
+        let mut settings = Vec::new();
+        for (section, fields) in Table::try_from(self).expect("every field serializes to TOML") {
             for (name, value) in fields.as_table().into_iter().flatten() {
-                let field = format!("{section}.{name}");
-                let default = defaults.get(section).and_then(|it| it.get(name.as_str()));
-                let feature = disabled
-                    .iter()
-                    .find(|(prefixes, _)| prefixes.split(' ').any(|it| field.starts_with(it)));
-                if let Some((_, reason)) = feature.filter(|_| default != Some(value)) {
-                    warnings.push(format!("{field}: unused while {reason}"));
-                }
+                settings.push((format!("{section}.{name}"), value.clone()));
             }
         }
-        warnings
+        settings
     }
+
+    /// Returns a warning for each setting of a disabled feature that differs from its default.
+    fn unused_settings(&self) -> Vec<String> {
+        let (disabled, defaults) = (self.disabled_features(), Config::default().settings());
+        let mut changed = self.settings();
+        changed.retain(|setting| !defaults.contains(setting));
+        let warnings = changed.iter().filter_map(|(field, _)| {
+            let (_, reason) = disabled
+                .iter()
+                .find(|(prefixes, _)| prefixes.split(' ').any(|it| field.starts_with(it)))?;
+            Some(format!("{field}: unused while {reason}"))
+        });
+        warnings.collect()
+    }
+
+    /// Returns a warning for each setting with a stray character. The warning omits the value, which can be a secret.
+    fn stray_characters(&self) -> impl Iterator<Item = String> {
+        // The parser of the log filter discards whitespace.
+        let settings = self.settings().into_iter();
+        let settings = settings.filter(|(field, _)| field != "log.filter");
+        settings.filter_map(|(field, value)| {
+            let code = u32::from(stray_character(&value)?);
+            Some(format!(
+                "{field}: the value has the invisible character U+{code:04X}, which is kept; \
+                 check for surrounding spaces and Windows line endings"
+            ))
+        })
+    }
+}
+
+/// Finds whitespace at either end of a string, or a control character, no-break space or zero-width character within it.
+fn stray_character(value: &Value) -> Option<char> {
+    if let Some(items) = value.as_array() {
+        return items.iter().find_map(stray_character);
+    }
+    if let Some(fields) = value.as_table() {
+        return fields.values().find_map(stray_character);
+    }
+    let text = value.as_str()?;
+    let is_invisible =
+        |c: &char| c.is_control() || "\u{a0}\u{200b}\u{200e}\u{200f}\u{2060}\u{feff}".contains(*c);
+    let mut ends = text.chars().take(1).chain(text.chars().next_back());
+    let inner = text.chars().find(is_invisible);
+    inner.or_else(|| ends.find(|c| c.is_whitespace()))
 }
 
 #[cfg(test)]
