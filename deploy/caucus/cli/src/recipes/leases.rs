@@ -1,16 +1,21 @@
 //! `caucus lease`.
 
+use std::sync::mpsc;
 use std::time::Duration;
 
 use caucus_sdk::encoded;
 use serde_json::value::RawValue;
-use tokio::time::sleep;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::request::RecipeArgs;
 use crate::fatal::Fatal;
 use crate::json::Object;
 use crate::output::{OutputFormat, print_bytes};
 use crate::request::{Query, delete, get, post};
+
+/// The number of keepalive responses that wait for blocked output.
+const QUEUED_RESPONSES_MAX: usize = 64;
 
 /// The subcommands of `caucus lease`.
 #[derive(Debug, clap::Subcommand)]
@@ -90,21 +95,40 @@ async fn keep_alive(lease: &str, once: bool, target: &RecipeArgs) -> Result<(), 
     // The TTL is unknown until the first response.
     let mut ttl = Duration::from_secs(1);
     let mut left = target.cluster.timeout;
+    let (output, mut printer) = start_printer(target.output);
     loop {
         let renewal = endpoints.keep_alive_within(lease, ttl, left).await?;
         let renewal: Box<RawValue> = serde_json::from_slice(&renewal).map_err(Fatal::failed)?;
-        match (once, target.output) {
-            (false, OutputFormat::Yaml) => {
-                print_bytes(OutputFormat::Yaml.message(&renewal).as_bytes())?
-            }
-            (_, form) => form.print(&renewal)?,
-        }
         if once {
-            return Ok(());
+            return target.output.print(&renewal);
         }
-        let renewal = serde_json::from_str(renewal.get()).map_err(Fatal::failed)?;
-        ttl = Duration::from_secs(endpoints.field::<u64>(&renewal, "ttl")?.max(1));
+        let fields = serde_json::from_str(renewal.get()).map_err(Fatal::failed)?;
+        ttl = Duration::from_secs(endpoints.field::<u64>(&fields, "ttl")?.max(1));
         left = ttl - ttl / 3;
-        sleep(ttl / 3).await;
+        // A full queue drops the response. The next statement reports a printer that has ended.
+        _ = output.try_send(renewal);
+        if let Ok(printed) = timeout(ttl / 3, &mut printer).await {
+            return printed.map_err(Fatal::failed)?;
+        }
     }
+}
+
+/// Prints responses on a separate thread, so that blocked output delays no keepalive. The receiver gets the thread's error.
+fn start_printer(
+    format: OutputFormat,
+) -> (
+    mpsc::SyncSender<Box<RawValue>>,
+    oneshot::Receiver<Result<(), Fatal>>,
+) {
+    let (output, queue) = mpsc::sync_channel::<Box<RawValue>>(QUEUED_RESPONSES_MAX);
+    let (report, result) = oneshot::channel();
+    std::thread::spawn(move || {
+        let printed = queue.iter().try_for_each(|renewal| match format {
+            OutputFormat::Yaml => print_bytes(format.message(&renewal).as_bytes()),
+            OutputFormat::Table | OutputFormat::Json => format.print(&renewal),
+        });
+        // The command may have ended already.
+        _ = report.send(printed);
+    });
+    (output, result)
 }
