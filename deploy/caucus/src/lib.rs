@@ -20,6 +20,7 @@ mod arguments;
 mod cli;
 mod help;
 mod hints;
+mod ignored;
 mod manual;
 
 use std::ffi::OsString;
@@ -76,7 +77,9 @@ fn matches(args: impl IntoIterator<Item = OsString>) -> Result<ArgMatches, clap:
     let mut root = cli::root();
     let args = arguments::arranged(&root, args);
     let matches = root.try_get_matches_from_mut(&args);
-    matches.map_err(|error| hints::with_hint(error, &root, &args))
+    let matches = matches.map_err(|error| hints::with_hint(error, &root, &args))?;
+    ignored::warn(&root, &matches);
+    Ok(matches)
 }
 
 /// Prints the release with the commit that it was built from.
