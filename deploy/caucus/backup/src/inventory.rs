@@ -180,8 +180,9 @@ impl Inventory {
         // Falling back to an older backup loses data, so it requires that backup's name.
         let last = chain.last();
         let is_newer = |one: &&Unreadable| {
+            // A later backup of the same revision has the same keys, but can have newer users and quotas.
             BackupName::parse(&one.name).is_some_and(|name| {
-                last.cluster.starts_with(&name.cluster) && name.revision > last.revision
+                last.cluster.starts_with(&name.cluster) && Some(name) > BackupName::parse(&last.id)
             })
         };
         let is_newest = match when {

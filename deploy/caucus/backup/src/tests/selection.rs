@@ -65,6 +65,19 @@ async fn a_cluster_with_only_corrupt_manifests_still_shares_the_destination() {
 }
 
 #[tokio::test]
+async fn a_corrupt_manifest_selects_no_earlier_backup_of_the_same_revision() {
+    let (folder, place) = temporary();
+    let first = advance(&place, &mut store("1"), &backup_options(true, None)).await;
+    let second = folder.path().join(format!("{}-2", first.id));
+    std::fs::create_dir(&second).unwrap();
+    std::fs::write(second.join(manifest::FILE), [0]).unwrap();
+    let inventory = place.list().await.unwrap();
+    let refused = inventory.chain(None, RestorePoint::Latest);
+    assert!(matches!(refused, Err(Error::NewestUnreadable { .. })));
+    assert_eq!(*inventory.chain_to(&first.id).unwrap().last(), first);
+}
+
+#[tokio::test]
 async fn revisions_order_backups_when_the_clock_goes_back() {
     let (_folder, place) = temporary();
     let mut store = store("1");
