@@ -2,9 +2,12 @@
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use caucus_tests::process::{caucus, command_of, feed, run_at};
+use caucus_tests::process::{caucus, command, command_of, feed, run_at};
+use caucus_tests::wait::{LIMIT, wait_for};
 
 const REFUSAL: &str =
     r#"{"code": "permission_denied", "detail": "not in the script", "retryable": false}"#;
@@ -64,6 +67,93 @@ fn group_verify_ignores_an_older_result() {
         /v1/groups/1/consistency {"last": {"index": 6, "time_ms": 6, "result": "incomplete"}}"#,
     );
     run_at(&node, "group verify 1").assert_stderr(1, &["did not pass the check"]);
+}
+
+#[test]
+fn group_verify_ignores_a_result_that_the_leader_has_missed() {
+    let missed = r#"{"index": 5, "time_ms": 5, "result": "consistent"}"#;
+    let new = r#"{"index": 6, "time_ms": 6, "result": "mismatch"}"#;
+    let node = scripted_node(&format!(
+        r#"/v1/groups/1/verify {{"last": null, "nodes": [{{"node": 1, "last": null}}]}}
+        /v1/groups/1/consistency {{"last": {missed}, "nodes": [{{"node": 2, "last": {missed}}}]}}
+        /v1/groups/1/consistency {{"last": {new}, "nodes": [{{"node": 1, "last": {new}}}]}}"#
+    ));
+    run_at(&node, "group verify 1").assert_stderr(1, &["did not pass the check"]);
+}
+
+#[test]
+fn a_wait_notices_an_abort_before_its_first_poll() {
+    let whole = r#"{"start": "/a/", "group": 1}"#;
+    let split = format!(r#"{whole}, {{"start": "/a/m", "group": 2}}"#);
+    let planned = format!(r#", "target": [{split}]"#);
+    for (args, target, ranges, code) in [
+        ("split /a/ --wait", &*planned, whole, 1),
+        ("split /a/ --wait", &*planned, &*split, 0),
+        ("merge /a/ --wait", "", &*split, 1),
+        ("pin /a/ --wait", "", &*split, 1),
+        ("pin /a/ --undo --wait", "", &*split, 0),
+    ] {
+        let node = scripted_node(&format!(
+            r#"/v1/splits {{"epoch": 5{target}}}
+            /v1/splits {{"epoch": 6, "directories": [{{"prefix": "/a/", "ranges": [{ranges}]}}]}}"#
+        ));
+        let ended = run_at(&node, args);
+        assert_eq!(ended.code, Some(code), "{args}: {ended:?}");
+        assert_eq!(ended.stderr.contains("was aborted"), code == 1, "{args}");
+        assert!(!ended.stdout.contains("/a/m"), "{ended:?}");
+    }
+}
+
+#[test]
+fn a_wait_notices_a_second_change_of_the_replication_factor() {
+    let node = scripted_node(
+        r#"/v1/cluster/replication {}
+        /v1/rebalance/plan {"epoch": 5}
+        /v1/cluster {"epoch": 4, "replication": {"factor": 3, "resizing": []}}
+        /v1/cluster {"epoch": 6, "replication": {"factor": 4, "resizing": [1]}}"#,
+    );
+    run_at(&node, "cluster replication 5 --wait").assert_stderr(1, &["factor is now 4"]);
+}
+
+#[test]
+fn a_wait_notices_the_end_of_the_drain_of_a_stopped_node() {
+    for (replicas, code, message) in [(2, 1, "was cancelled"), (0, 0, "")] {
+        let nodes = |replicas: u32| {
+            format!(
+                "/v1/nodes [{{\"node\": 4, \"state\": \"suspect\", \"replicas\": {replicas}}}]\n"
+            )
+        };
+        let script = [
+            "/v1/nodes/4/drain {}\n/v1/rebalance/plan {\"epoch\": 2}\n".to_owned(),
+            "/v1/rebalance {\"epoch\": 1, \"draining\": [{\"node\": 4}]}\n".to_owned(),
+            "/v1/rebalance {\"epoch\": 2}\n".repeat(3),
+            nodes(2).repeat(2),
+            nodes(replicas).repeat(3),
+        ];
+        let node = scripted_node(&script.concat());
+        run_at(&node, "node drain 4 --wait").assert_stderr(code, &[message]);
+    }
+}
+
+#[test]
+fn blocked_output_does_not_stop_keepalives() {
+    let node = scripted_node(&"/v1/leases/7/keepalive {\"ttl\": 1}\n".repeat(2));
+    let (_reader, mut output) = UnixStream::pair().expect("a socket pair");
+    output.set_nonblocking(true).expect("a socket");
+    io::copy(&mut io::repeat(0), &mut output).expect_err("the buffer is full");
+    output.set_nonblocking(false).expect("a socket");
+    let mut command = command(&format!("lease keep-alive 7 --endpoints {node}"));
+    let errors = tempfile::NamedTempFile::new().expect("a file");
+    command.stdout(OwnedFd::from(output));
+    command.stderr(errors.reopen().expect("the file exists"));
+    // After a failure of the test, the closed reader ends the command.
+    let mut child = command.spawn().expect("the binary starts");
+    wait_for("the node to refuse the third keepalive", LIMIT, || {
+        child.try_wait().expect("a child process")
+    });
+    child.wait().expect("a child process");
+    let errors = std::fs::read_to_string(errors.path()).expect("the file exists");
+    assert!(errors.contains("not in the script"), "{errors}");
 }
 
 #[test]
@@ -165,4 +255,64 @@ fn ignored_options_cause_a_warning() {
     run_at(&node, "service list --healthy").assert_stderr(0, &["have no effect"]);
     run_at(&node, "config set app/a x --content-type application/yaml")
         .assert_stderr(0, &["applies only to --file"]);
+    let node = scripted_node("/v1/locks/a {}\n/v1/locks/a {}\n/v1/restore/state {}");
+    run_at(&node, "restore --abandon --cluster 925f")
+        .assert_stderr(0, &["--cluster has no effect with --abandon"]);
+    run_at(&node, "lock a --show --ttl 5").assert_stderr(0, &["--ttl has no effect with --show"]);
+    assert_eq!(run_at(&node, "lock a --show").stderr, "");
+}
+
+#[test]
+fn stray_characters_in_settings_cause_a_warning() {
+    for (variable, value, warning) in [
+        ("NODE_DATA_DIR", "/srv/a\r", Some("U+000D")),
+        ("AUDIT_FILE", "/srv/a ", Some("U+0020")),
+        ("BACKUP_TO", "\u{feff}/srv/a", Some("U+FEFF")),
+        ("NODE_DATA_DIR", "/srv/a b", None),
+    ] {
+        let mut check = command("config check --set node.id=1");
+        let ended = feed(check.env(format!("CAUCUS_{variable}"), value), b"");
+        ended.assert_stderr(0, warning.as_slice());
+        assert_eq!(ended.stderr.contains("invisible"), warning.is_some());
+    }
+}
+
+#[test]
+fn other_survivors_invalidate_the_confirmation_of_a_recovery() {
+    for (survivor, code, message) in [(3, 0, "recovered"), (4, 1, "plan is outdated")] {
+        let node = scripted_node(&format!(
+            r#"/v1/cluster/recover {{"groups": [{{"group": 1, "node": 3, "complete_revision": 5}}]}}
+            /v1/cluster/recover {{"groups": [{{"group": 1, "node": {survivor}, "complete_revision": 6}}]}}
+            /v1/cluster {{}}
+            /v1/cluster/recover {{"recovered": true}}"#
+        ));
+        let line = format!("exec \"$BINARY\" group recover --all -o json --endpoints {node}");
+        let mut terminal = command_of(Path::new("script"), &[], &["-qec", &line, "/dev/null"]);
+        terminal.env("BINARY", caucus()).env("SHELL", "/bin/sh");
+        let ended = feed(&mut terminal, b"yes\n");
+        assert_eq!(ended.code, Some(code), "{ended:?}");
+        assert!(ended.stdout.contains(message), "{ended:?}");
+    }
+}
+
+#[test]
+fn a_repeated_recovery_waits_for_the_replication_factor() {
+    let cluster = |[data, placement]: [usize; 2]| {
+        let node = serde_json::json!({ "roles": { "shard": true, "placement": true } });
+        let voter = serde_json::json!({ "role": "voter" });
+        let cluster = serde_json::json!({
+            "replication": { "factor": 3 },
+            "nodes": vec![node; 3],
+            "groups": [{ "replicas": vec![&voter; data] }],
+            "placement": { "replicas": vec![&voter; placement] },
+        });
+        format!("\n/v1/cluster {cluster}")
+    };
+    // A wait that outlasts the script fails.
+    for (voters, code) in [([1, 3], 1), ([3, 1], 1), ([3, 3], 0)] {
+        let recovery = "/v1/cluster/recover {}\n".repeat(2);
+        let node = scripted_node(&(recovery + &cluster([1, 1]) + &cluster(voters)));
+        let ended = run_at(&node, "group recover --all --yes --wait");
+        assert_eq!(ended.code, Some(code), "{ended:?}");
+    }
 }

@@ -90,12 +90,15 @@ pub(super) fn operations() -> [openapi::Operation; 2] {
     const SPLITS: &str = "/v1/splits";
     let listed = fields().booleans("auto").numbers("epoch");
     let listed = listed.list("directories", directory_schema());
-    let changed = fields().numbers("level epoch").named("SplitChanged");
+    let changed = fields().numbers("level epoch");
+    let changed = changed
+        .list("target?", range_schema())
+        .named("SplitChanged");
     let list = "Lists the split and pinned directories";
     let change = "Splits, merges or pins a directory";
-    let more = "Status 202 means that keys are moving. The change is complete when `GET /v1/splits` has at least \
-                the returned `epoch` and no longer shows the directory as `changing`. A split without `at` scans \
-                the directory's keys, and may need a longer `timeout`.";
+    let more = "Status 202 means that keys are moving to the ranges of `target`. The change has ended when \
+                `GET /v1/splits` has at least the returned `epoch` and no longer shows the directory as `changing`. \
+                A split without `at` scans the directory's keys, and may need a longer `timeout`.";
     [
         openapi::get("list_splits", SPLITS, list)
             .shows(splits)
@@ -114,14 +117,18 @@ pub(super) fn operations() -> [openapi::Operation; 2] {
 
 /// Returns the schema of an item of [`directories`].
 pub(super) fn directory_schema() -> Value {
-    let range = fields().key_names("start").numbers("group");
     fields()
         .key_names("prefix")
         .numbers("vnode")
         .has("mode", word(MODES))
         .booleans("changing")
-        .list("ranges target?", range.named("SplitRange"))
+        .list("ranges target?", range_schema())
         .named("SplitDirectory")
+}
+
+fn range_schema() -> Value {
+    let range = fields().key_names("start").numbers("group");
+    range.named("SplitRange")
 }
 
 /// Returns the schema of an item of [`range_moves`].
@@ -152,18 +159,17 @@ async fn change(call: HttpCall<'_>) -> Result<Answer, Problem> {
     // After this wait, a read through this node shows the change.
     let before = Epoch(operated.epoch.saturating_sub(1));
     let map = frontend.map_after(before, deadline).await;
-    let is_complete = map.is_some_and(|map| {
-        let directory = map.splits().directory(&prefix);
-        directory.is_none_or(|directory| directory.target.is_none())
-    });
-    let status = match is_complete {
-        true => StatusCode::OK,
-        false => StatusCode::ACCEPTED,
+    let mut response = json!({ "level": operated.level, "epoch": operated.epoch });
+    let Some(map) = map else {
+        return Ok(reply::value(StatusCode::ACCEPTED, &response));
     };
-    Ok(reply::object(status, |object| {
-        object.number("level", operated.level.into());
-        object.number("epoch", operated.epoch);
-    }))
+    let directory = map.splits().directory(&prefix);
+    let Some(directory) = directory.filter(|directory| directory.target.is_some()) else {
+        return Ok(reply::value(StatusCode::OK, &response));
+    };
+    let (owner, names) = (map.owner(directory.vnode), KeyNames::of(frontend));
+    response["target"] = describe_directory(directory, owner, &names)["target"].take();
+    Ok(reply::value(StatusCode::ACCEPTED, &response))
 }
 
 /// The results of [`mode_name`].

@@ -255,11 +255,22 @@ async fn set_replication(args: &Args, factor: u32) -> Result<(), Fatal> {
         return Ok(());
     }
     let is_done = |it: &Value| it["replication"] == json!({ "factor": factor, "resizing": [] });
+    // A plan has the placement leader's epoch. A node with an older map may not have learned of this change yet.
+    let plan = args.target.fetch(&get("/v1/rebalance/plan")).await;
+    let epoch = plan.map_or(None, |plan| plan["epoch"].as_u64());
+    let other_factor = |it: &Value| {
+        let current = it["replication"]["factor"].as_u64()?;
+        (it["epoch"].as_u64()? >= epoch? && current != u64::from(factor)).then_some(current)
+    };
+    let has_ended = |it: &Value| is_done(it) || other_factor(it).is_some();
     let request = get("/v1/cluster");
-    let cluster = args.wait.poll(&args.target, &request, is_done).await?;
-    match is_done(&cluster) {
-        true => Ok(()),
-        false => Err(Fatal::failed(
+    let cluster = args.wait.poll(&args.target, &request, has_ended).await?;
+    match other_factor(&cluster) {
+        Some(other) => Err(Fatal::failed(format!(
+            "the change was superseded: the replication factor is now {other}"
+        ))),
+        None if is_done(&cluster) => Ok(()),
+        None => Err(Fatal::failed(
             "groups are still changing their replicas: `caucus rebalance explain` shows why",
         )),
     }
@@ -336,8 +347,10 @@ impl NodeChangeArgs {
 
     /// Waits until the node has no replicas or no longer exists.
     async fn emptied(&self) -> Result<(), Fatal> {
-        let left = |nodes: &Value| outcome::left_to_drain(nodes, self.node);
-        poll("replicas", &self.target, outcome::NODES, left).await
+        let left = async |endpoints: &Endpoints, nodes: &Value| {
+            outcome::check_drain(endpoints, nodes, self.node).await
+        };
+        poll_with_requests("replicas", &self.target, outcome::NODES, left).await
     }
 }
 
@@ -369,13 +382,24 @@ async fn poll(
     path: &str,
     mut left: impl FnMut(&Value) -> Result<u64, Fatal>,
 ) -> Result<(), Fatal> {
+    let left = async |_: &Endpoints, response: &Value| left(response);
+    poll_with_requests(what, target, path, left).await
+}
+
+/// Like [`poll`], for a function `left` that sends further requests.
+async fn poll_with_requests(
+    what: &'static str,
+    target: &ClientArgs,
+    path: &str,
+    mut left: impl AsyncFnMut(&Endpoints, &Value) -> Result<u64, Fatal>,
+) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
     let mut progress = MoveProgressBar::of(what);
     let begun = tokio::time::Instant::now();
     let mut current = None;
     loop {
         match endpoints.send_for_json(&get(path)).await {
-            Ok(shown) => match left(&shown) {
+            Ok(shown) => match left(&endpoints, &shown).await {
                 Ok(0) => break,
                 Ok(left) if path == outcome::STATUS => progress.show(left, &shown["progress"]),
                 Ok(left) => progress.show(left, &copy_progress(&endpoints).await),

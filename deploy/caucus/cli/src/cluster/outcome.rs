@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::{poll, unexpected_response};
 use crate::client_args::ClientArgs;
+use crate::endpoints::Endpoints;
 use crate::fatal::Fatal;
 use crate::request::get;
 use crate::terminal::items;
@@ -45,7 +46,30 @@ pub(super) async fn wait(
 }
 
 /// Returns the number of a node's replicas, and an error if its drain was cancelled.
-pub(super) fn left_to_drain(nodes: &Value, id: u32) -> Result<u64, Fatal> {
+pub(super) async fn check_drain(
+    endpoints: &Endpoints,
+    nodes: &Value,
+    id: u32,
+) -> Result<u64, Fatal> {
+    let left = left_to_drain(nodes, id, false)?;
+    let is_draining = |it: &Value| it["node"] == id && it["state"] == "draining";
+    if left == 0 || items(nodes).iter().any(is_draining) {
+        return Ok(left);
+    }
+    // The state of a stopped node does not show its drain. After a failed request, the next poll repeats the check.
+    let Ok(status) = endpoints.send_for_json(&get(STATUS)).await else {
+        return Ok(left);
+    };
+    if items(&status["draining"]).iter().any(|it| it["node"] == id) {
+        return Ok(left);
+    }
+    // A completed drain is not listed either, so only a later count of the replicas shows a cancellation.
+    let later = endpoints.send_for_json(&get(NODES)).await;
+    later.map_or(Ok(left), |nodes| left_to_drain(&nodes, id, true))
+}
+
+/// Like [`check_drain`], for one response. `has_ended` says that the node is known not to be draining.
+fn left_to_drain(nodes: &Value, id: u32, has_ended: bool) -> Result<u64, Fatal> {
     let nodes = nodes.as_array().ok_or_else(|| unexpected_response(NODES))?;
     let Some(node) = nodes.iter().find(|it| it["node"] == id) else {
         return Ok(0);
@@ -53,7 +77,7 @@ pub(super) fn left_to_drain(nodes: &Value, id: u32) -> Result<u64, Fatal> {
     let replicas = node["replicas"].as_u64();
     let replicas = replicas.ok_or_else(|| unexpected_response(NODES))?;
     match replicas + u64::from(node["in_placement"] == true) {
-        1.. if node["state"] == "up" => Err(Fatal::failed(format!(
+        1.. if has_ended || node["state"] == "up" => Err(Fatal::failed(format!(
             "the drain of node {id} was cancelled"
         ))),
         left => Ok(left),
@@ -136,7 +160,7 @@ mod tests {
     fn a_cancelled_drain_ends_the_wait() {
         let left = |state: &str, replicas: u64| {
             let nodes = json!([{"node": 4, "state": state, "replicas": replicas}]);
-            left_to_drain(&nodes, 4).ok()
+            left_to_drain(&nodes, 4, false).ok()
         };
         assert_eq!([left("draining", 2), left("suspect", 2)], [Some(2); 2]);
         assert_eq!([left("up", 2), left("up", 0)], [None, Some(0)]);

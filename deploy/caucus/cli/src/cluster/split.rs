@@ -113,36 +113,47 @@ pub(crate) async fn split(args: SplitArgs) -> Result<(), Fatal> {
         }
     };
     let awaited = args.prefix.as_deref().filter(|_| args.wait);
-    send(&args.target, request, awaited).await
+    send(&args.target, request, awaited, None).await
 }
 
 pub(crate) async fn merge(args: MergeArgs) -> Result<(), Fatal> {
     let request = post(PATH, action("merge", &args.prefix));
     let awaited = args.wait.then_some(args.prefix.as_str());
-    send(&args.target, request, awaited).await
+    send(&args.target, request, awaited, Some(Vec::new())).await
 }
 
 pub(crate) async fn pin(args: PinArgs) -> Result<(), Fatal> {
     let verb = if args.undo { "release" } else { "pin" };
     let request = post(PATH, action(verb, &args.prefix));
     let awaited = args.wait.then_some(args.prefix.as_str());
-    send(&args.target, request, awaited).await
+    send(&args.target, request, awaited, (!args.undo).then(Vec::new)).await
 }
 
 fn action(verb: &str, prefix: &str) -> Value {
     json!({ "action": verb, "prefix": prefix })
 }
 
-/// Sends a change and prints the response. Then waits until the directory `awaited` has no keys left to move.
-async fn send(target: &ClientArgs, request: Ask, awaited: Option<&str>) -> Result<(), Fatal> {
+/// Sends a change and prints the response. Then waits until the directory `awaited` has no keys left to move. `wanted`
+/// has the [`boundaries`] that the change must produce, unless the cluster chooses them.
+async fn send(
+    target: &ClientArgs,
+    request: Ask,
+    awaited: Option<&str>,
+    wanted: Option<Vec<Value>>,
+) -> Result<(), Fatal> {
     let request = request.repeatable();
-    let response = progress::during("planning the ranges", target.fetch(&request)).await?;
+    let mut response = progress::during("planning the ranges", target.fetch(&request)).await?;
     let epoch = response["epoch"].as_u64();
+    // Scripts rely on the fields of the output.
+    let planned = response.as_object_mut().and_then(|it| it.remove("target"));
     show(response, target.output)?;
     let Some(prefix) = awaited else {
         return Ok(());
     };
-    let (mut wanted, mut reached) = (None, Vec::new());
+    // A user without read permission on the directory cannot compare its ranges.
+    let planned = planned.filter(|ranges| ranges[0]["start"] == prefix);
+    let mut wanted = wanted.or_else(|| planned.as_ref().map(boundaries));
+    let mut reached = Vec::new();
     let left = |splits: &Value| {
         let directories = crate::terminal::items(&splits["directories"]);
         let found = directories.iter().find(|it| it["prefix"] == prefix);
