@@ -40,8 +40,9 @@ pub struct GroupRecoverArgs {
 
 pub(super) async fn run(args: GroupRecoverArgs, target: &ClientArgs) -> Result<(), Fatal> {
     let request = |body: Value| post("/v1/cluster/recover", body).wait(RECOVERY_TIMEOUT);
-    let plan = request(json!({ "groups": args.groups })).repeatable();
-    let plan = progress::during("inspecting the replicas", target.fetch(&plan)).await?;
+    let planning = request(json!({ "groups": args.groups })).repeatable();
+    let inspect = || progress::during("inspecting the replicas", target.fetch(&planning));
+    let plan = inspect().await?;
     if args.dry_run {
         return show(&plan, target.output);
     }
@@ -49,6 +50,12 @@ pub(super) async fn run(args: GroupRecoverArgs, target: &ClientArgs) -> Result<(
     let refusal = "confirm the recovery with --yes";
     if !args.yes && prompt("Type `yes` to continue:", refusal)? != "yes" {
         return Err(Fatal::failed("nothing was changed"));
+    }
+    // The prompt has no time limit, and the server checks only the groups and the lost nodes.
+    if !args.yes && selection(&inspect().await?) != selection(&plan) {
+        return Err(Fatal::failed(
+            "the plan is outdated: the surviving replicas or the lost nodes have changed; nothing was changed",
+        ));
     }
     let before = target.fetch(&get("/v1/cluster")).await?;
     let groups: Vec<&Value> = items(&plan["groups"]).map(|it| &it["group"]).collect();
@@ -72,8 +79,14 @@ pub(super) async fn run(args: GroupRecoverArgs, target: &ClientArgs) -> Result<(
     poll("replicas", target, "/v1/cluster", left).await
 }
 
+/// Returns the decisions of a plan: the lost nodes, and the surviving replica of each group.
+fn selection(plan: &Value) -> (&Value, Vec<[&Value; 3]>) {
+    let survivors = items(&plan["groups"]).map(|it| [&it["group"], &it["node"], &it["replica"]]);
+    (&plan["lost_nodes"], survivors.collect())
+}
+
 /// Counts what the repair has yet to do: the lost nodes that still have replicas, and the voters that the groups lack
-/// compared with `before` and that the remaining nodes can host.
+/// and that the remaining nodes can host.
 fn missing(cluster: &Value, before: &Value, report: &Value) -> u64 {
     let is_lost = |node: &&Value| items(&report["lost_nodes"]).any(|id| *id == node["node"]);
     let lost = items(&cluster["nodes"]).filter(is_lost).count();
@@ -83,15 +96,16 @@ fn missing(cluster: &Value, before: &Value, report: &Value) -> u64 {
             .filter(|node| node["roles"][role] == true && node["state"] != "draining")
             .count()
     };
-    let replication = items(&before["groups"])
-        .map(voters)
-        .min()
-        .unwrap_or(0)
-        .min(hosts("shard"));
+    // An interrupted recovery has already reduced the groups in `before`, so they count only below format level 12.
+    let factor = match cluster["replication"]["factor"].as_u64() {
+        Some(factor) => factor as usize,
+        None => items(&before["groups"]).map(voters).min().unwrap_or(0),
+    };
+    let replication = factor.min(hosts("shard"));
     let lacks = |group| replication.saturating_sub(voters(group));
     let data: usize = items(&cluster["groups"]).map(lacks).sum();
     let placement = match hosts("placement") {
-        PLACEMENT_VOTERS.. => voters(&before["placement"]).min(PLACEMENT_VOTERS),
+        PLACEMENT_VOTERS.. => PLACEMENT_VOTERS,
         _ => 1,
     };
     (lost + data + placement.saturating_sub(voters(&cluster["placement"]))) as u64
