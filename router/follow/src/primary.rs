@@ -7,13 +7,14 @@ use caucus_api::placement::Abort;
 use caucus_api::placement::operate::Operation;
 use prost::Message as _;
 
-use crate::error::refused;
-use crate::follower::deadline;
+use crate::error::{FollowResult, refused};
 use crate::lineage::Succession;
 use crate::{FollowError, FollowState, Follower, Phase, SourceOptions, SourceStanding, Ticket};
 
 /// The time for which a request waits for the driver.
 const DRIVER_WAIT: Duration = Duration::from_secs(8);
+/// The longest pause of rebalancing for one hand-over. The standby's next request starts another pause.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The number of standbys whose withdrawn attempts are remembered.
 const WITHDRAWN_MAX: usize = 16;
 const CONTESTED: &str =
@@ -136,11 +137,25 @@ impl Follower {
             && !self.is_active()
         {
             // Moves prevent the change. The standby repeats its request.
-            _ = self
-                .router
-                .operate(Operation::Abort(Abort::default()), deadline())
-                .await;
+            _ = self.abort_moves().await;
         }
         changed.map(drop)
+    }
+
+    /// Aborts the moves for a hand-over. The abort pauses rebalancing, so that no new move delays the hand-over.
+    async fn abort_moves(&self) -> FollowResult {
+        if !self.current_map().await?.pending().is_paused {
+            tokio::spawn(self.clone().resume_after_hand_over());
+        }
+        let abort = Operation::Abort(Abort::default());
+        self.operate(abort).await.map(drop)
+    }
+
+    async fn resume_after_hand_over(self) {
+        let has_yielded = |state: &FollowState| !state.phase().accepts_writes();
+        _ = self.wait_within(PAUSE_MAX, has_yielded).await;
+        if let Err(error) = self.operate(Operation::Pause(false)).await {
+            tracing::warn!(%error, "failed to resume rebalancing after a hand-over; run `caucus rebalance resume`");
+        }
     }
 }
