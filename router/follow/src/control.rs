@@ -9,7 +9,10 @@ use caucus_router::Listing;
 use crate::error::{FollowResult, refused};
 use crate::follower::deadline;
 use crate::state::OTHER_SOURCE;
-use crate::{FollowError, FollowState, Follower, Phase, Source, SourceHead, SourceOptions, Ticket};
+use crate::{
+    FollowError, FollowState, Follower, Phase, Source, SourceHead, SourceKind, SourceOptions,
+    Ticket,
+};
 
 /// The time for which a request waits for the driver to confirm that the cluster is empty.
 const START_WAIT: Duration = Duration::from_secs(15);
@@ -82,7 +85,9 @@ impl Follower {
             }
             state.may_have_keys |= was_primary;
             (state.source, state.source_id) = (Some(options.clone()), head.id.clone());
-            state.successor = None;
+            if let Some(ticket) = state.successor.take() {
+                state.replaced_by = ticket.follower;
+            }
             Ok(())
         });
         started.await?;
@@ -240,6 +245,12 @@ pub(crate) fn phase_for(
         Phase::Following | Phase::Stopped if is_same => Ok(Phase::Following),
         // The new credentials may be needed to lift the fence.
         Phase::Aborting if is_same => Ok(Phase::Aborting),
+        Phase::Demoted if has_taken_over(state, head) => match discards {
+            true => Ok(Phase::Copying),
+            false => refused(
+                "the standby has taken over without reporting it: add `--discard` to replace this cluster's data with a copy",
+            ),
+        },
         Phase::Deposed => refused(
             "this former primary may have writes that the new one lacks: save them with `caucus follow lost-writes`, and add `--discard`",
         ),
@@ -252,6 +263,32 @@ pub(crate) fn phase_for(
         | Phase::Opening
         | Phase::Demoting
         | Phase::Demoted) => in_progress(phase),
+    }
+}
+
+/// Whether `head` shows that the standby that has demoted this cluster is a primary, and can therefore no longer abort.
+fn has_taken_over(state: &FollowState, head: &SourceHead) -> bool {
+    let is_successor = |it: &Ticket| head.id.starts_with(&format!("{:016x}", it.follower));
+    head.standing.phase().accepts_writes() && state.successor.as_ref().is_some_and(is_successor)
+}
+
+impl FollowState {
+    /// Returns the risk of a stop in this state, which is a former source that never learns of the promotion.
+    pub fn stop_warning(&self) -> Option<&'static str> {
+        let kind = self
+            .source_kind()
+            .filter(|_| self.phase() == Phase::Primary);
+        match (kind?, self.diverged_at > 0) {
+            (_, true) => Some(
+                "the former source has not learned of the promotion, and may accept writes: shut it down permanently",
+            ),
+            (SourceKind::Caucus, false) => Some(
+                "the former primary may not have learned of the promotion: if it is still `demoted`, do not promote it, but \
+                 run `caucus follow caucus --discard` there with this cluster's URLs",
+            ),
+            // A planned promotion has already fenced etcd.
+            (SourceKind::Etcd, false) => None,
+        }
     }
 }
 

@@ -120,7 +120,10 @@ async fn promote(call: HttpCall<'_>) -> Result<Value, Problem> {
 }
 
 async fn stop(call: HttpCall<'_>) -> Result<Value, Problem> {
-    change(call.frontend, FollowChange::Stop, call.deadline).await
+    let before = follower(call.frontend).ok().map(Follower::state);
+    let mut status = change(call.frontend, FollowChange::Stop, call.deadline).await?;
+    status["warnings"] = Value::from_iter(before.and_then(|state| state.stop_warning()));
+    Ok(status)
 }
 
 async fn detach(call: HttpCall<'_>) -> Result<Value, Problem> {

@@ -33,6 +33,8 @@ struct PromotionRules {
     compares_state: bool,
     /// Whether a follower lifts the fences that delayed requests of its earlier attempts have raised.
     lifts_old_fences: bool,
+    /// Whether a fenced source discards its data only for a follower that has taken over.
+    awaits_takeover: bool,
     /// Whether follower 1 is forced instead.
     is_forced: bool,
     /// Whether a forced promotion skips revisions.
@@ -219,6 +221,9 @@ impl TransitionSystem for PromotionRules {
                     self.execute(it, ticket, request);
                 });
             }
+            let has_taken_over = s.followers[follower].phase == CatalogPhase::Promoted;
+            let may_discard = s.fences[ticket] && (has_taken_over || !self.awaits_takeover);
+            step(may_discard, ("discard", ticket), &|it| it.is_deposed = true);
             let lifts = s.requests[ticket][SourceRequest::Lift as usize];
             let is_left = (s.fences[ticket] || s.claim == Some(ticket)) && lifts == 0;
             let polls = s.followers[follower].phase == CatalogPhase::Following;
@@ -280,6 +285,7 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         aborts_first: true,
         compares_state: true,
         lifts_old_fences: true,
+        awaits_takeover: true,
         is_forced: false,
         skips: true,
         deposes: true,
@@ -298,6 +304,7 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         "AC wrong: the fence is lifted while the outcome is unknown": Fails(WRITERS), planned, aborts_first = false;
         "AC wrong: a delayed command takes over after an abort": Fails(WRITERS), planned, compares_state = false;
         "AC wrong: a delayed fence stays": Fails(STUCK), planned, lifts_old_fences = false;
+        "AC wrong: a fenced source discards its data during the promotion": Fails(STUCK), planned, awaits_takeover = false;
         "AC wrong: a forced promotion continues at the frontier": Fails(REPEATED), forced, skips = false;
         "AC wrong: a forced promotion leaves the source running": Fails("never deposed"), forced, deposes = false;
     }

@@ -280,8 +280,8 @@ fn a_group_recovery_stops_the_standby_until_it_discards_its_copy() {
     await_promotable(&standby);
 }
 
-/// Sends the request with which a standby with ID 0 aborts its attempt 7. A real abort would race with the promotion.
-fn reinstate(primary: &DevCluster) {
+/// Sends a step of a standby's attempt 7. A step of a real attempt would race with the promotion.
+fn send_step(primary: &DevCluster, name: &str, standby: u64) {
     let field = |tag: u8, bytes: &[u8]| {
         let mut encoded = vec![tag, u8::try_from(bytes.len()).expect("a short field")];
         encoded.extend_from_slice(bytes);
@@ -290,11 +290,12 @@ fn reinstate(primary: &DevCluster) {
     let mut client = primary.client(1);
     let cluster = client.get("/v1/cluster").done();
     let source_id = format!("{}-0", cluster["cluster_id"].as_str().expect("an ID"));
-    // The protobuf tags stand for `Ticket::attempt`, `Ticket::source_id` and `PromotionStep::ticket`.
-    let ticket = [vec![0x10, 7], field(0x2a, source_id.as_bytes())].concat();
+    // The protobuf tags stand for the ticket's `follower`, `attempt`, `promotions` and `source_id`, and for the ticket.
+    let numbers = [&[0x09][..], &standby.to_le_bytes(), &[0x10, 7, 0x18, 1]].concat();
+    let ticket = [numbers, field(0x2a, source_id.as_bytes())].concat();
     let step = field(0x0a, &ticket);
     let headers = [("content-type", "application/x-protobuf")];
-    let response = client.request("POST", "/v1/standby/reinstate", &headers, &step);
+    let response = client.request("POST", &format!("/v1/standby/{name}"), &headers, &step);
     let response = response.expect("a response");
     assert_eq!(response.status, 200, "{}", response.text());
 }
@@ -309,7 +310,7 @@ fn the_primary_audits_each_step_of_a_promotion() {
     run(&primary, "kv put /app/0/key one").succeeds();
     let follow = format!("follow caucus --wait --from {}", primary.endpoints());
     run(&standby, &follow).succeeds();
-    reinstate(&primary);
+    send_step(&primary, "reinstate", 0);
     await_promotable(&standby);
     run(&standby, "follow promote --yes").succeeds();
 
@@ -352,4 +353,61 @@ fn a_leader_change_of_the_primary_consumes_no_retained_revisions_of_the_standby(
         read.is_err_and(|status| status.message().contains("compacted"))
     });
     assert!(new.try_keys(revisions[15]).is_ok());
+}
+
+#[test]
+fn rebalancing_resumes_after_a_deposition_during_a_move() {
+    let options = Options::nodes(1).set("cluster.groups=4");
+    let first = DevCluster::start(options.set("balance.bytes_per_second=65536"));
+    let second = new_cluster(1);
+    run(&first, "cluster status --wait --wait-timeout 60").succeeds();
+    let old = EtcdApi::at(&first.address(1));
+    for number in 10..50 {
+        old.put(&format!("/big/{number}"), &"x".repeat(100_000));
+    }
+    let follow = format!("follow caucus --wait --from {}", first.endpoints());
+    run(&second, &follow).succeeds();
+    run(&first, "split /big/ --at /big/30").succeeds();
+    let rebalancing = || first.client(1).get("/v1/rebalance").done();
+    wait_until("a move", LIMIT, || count(&rebalancing()["moves"]) > 0);
+
+    run(&second, "follow promote --force --yes").succeeds();
+    await_phase(&first, "deposed");
+    wait_until("the end of the pause", LIMIT, || {
+        rebalancing()["paused"] == false
+    });
+}
+
+#[test]
+fn a_stop_warns_of_an_unreached_former_primary() {
+    let [mut first, second] = [1; 2].map(new_cluster);
+    let follow = format!("follow caucus --wait --from {}", first.endpoints());
+    run(&second, &follow).succeeds();
+    first.kill_all();
+    run(&second, "follow promote --force --yes").succeeds();
+    run(&second, "follow stop").assert_stderr(0, &["warning", "may accept writes"]);
+}
+
+#[test]
+fn a_demoted_primary_follows_its_successor_without_a_hand_over() {
+    let [first, second] = [1; 2].map(new_cluster);
+    run(&first, "kv put /app/0/before one").succeeds();
+    let follow = format!("follow caucus --wait --from {}", first.endpoints());
+    run(&second, &follow).succeeds();
+    // A real promotion would send its hand-over at once, so the test demotes the primary and detaches the standby.
+    let cluster = second.client(1).get("/v1/cluster").done();
+    let id = &cluster["cluster_id"].as_str().expect("an ID")[..16];
+    let standby = u64::from_str_radix(id, 16).expect("a number");
+    send_step(&first, "demote", standby);
+    let follow = format!("follow caucus --wait --from {}", second.endpoints());
+    let discard = format!("{follow} --discard");
+    run(&first, &discard).assert_stderr(1, &[]);
+
+    run(&second, "follow detach --yes").succeeds();
+    run(&second, "kv put /app/0/after two").succeeds();
+    run(&first, &follow).assert_stderr(1, &["has taken over", "--discard"]);
+    run(&first, &discard).succeeds();
+    let [copy, source] = [&first, &second].map(|it| EtcdApi::at(&it.address(1)));
+    await_same_keys(&source, &copy);
+    await_promotable(&first);
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use self::promote::PromoteArgs;
 use self::start::FollowSourceArgs;
+use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::request::{get, post};
@@ -79,14 +80,20 @@ pub(crate) async fn run(Targeted(command, target): Targeted<Command>) -> Result<
         Command::Status => target.print(&status_request()).await,
         Command::Verify => verify::run(&target).await,
         Command::Promote(args) => promote::run(args, &target).await,
-        Command::Stop => {
-            target
-                .print(&post("/v1/follow/stop", "").wait(SERVER_WAIT))
-                .await
-        }
+        Command::Stop => stop(&target).await,
         Command::Detach { yes } => detach::run(yes, &target).await,
         Command::LostWrites => lost_writes::run(&target).await,
     }
+}
+
+async fn stop(target: &ClientArgs) -> Result<(), Fatal> {
+    let request = post("/v1/follow/stop", "").wait(SERVER_WAIT);
+    let status = target.cluster.connect()?.send_for_text(&request).await?;
+    // The terminal view includes the warnings.
+    if !target.output.is_terminal_view() {
+        print_warnings(&serde_json::to_value(&status).map_err(Fatal::failed)?);
+    }
+    target.output.print(&status)
 }
 
 fn status_request() -> Ask {
