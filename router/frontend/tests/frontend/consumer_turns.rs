@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::disconnects::node::InProcessNode;
-use crate::disconnects::requests::user_with_role;
+use crate::disconnects::requests::{encode, exchange, server, user_with_role};
 
 const KEY: &str = "/@topic/t/c/c";
 const STEP: Duration = Duration::from_millis(50);
@@ -36,8 +36,8 @@ async fn start() -> (InProcessNode, Frontend) {
 
 async fn fetch(frontend: &Frontend) -> Result<u64, Error> {
     let stop = CancellationToken::new();
-    let fetched =
-        topics::fetch(frontend, "t", "c", ("m", 1, STEP), (Instant::now(), &stop)).await?;
+    let (waiting, timeout) = ((Instant::now(), &stop), frontend.options().timeout);
+    let fetched = topics::fetch(frontend, "t", "c", ("m", 1, STEP), waiting, timeout).await?;
     Ok(fetched.messages[0].offset)
 }
 
@@ -93,4 +93,51 @@ async fn a_request_does_not_gain_the_permission_of_a_concurrent_one() {
     let (first, denied, last) = join3(fetch(&system), fetch(&user), fetch(&system)).await;
     assert!(matches!(denied, Err(Error::Store(it)) if matches!(it.reason, Reason::Denied(_))));
     assert_eq!((first.unwrap(), last.unwrap()), (0, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_fetch_notices_a_seek_and_a_deletion() {
+    let (_node, system) = start().await;
+    let any = TopicGeneration::ANY;
+    topics::seek(&system, "t", "c", 100, any, deadline())
+        .await
+        .unwrap();
+    let (stop, timeout) = (CancellationToken::new(), system.options().timeout);
+    let wait = || {
+        let waiting = (Instant::now() + 10 * STEP, &stop);
+        topics::fetch(&system, "t", "c", ("m", 1, 100 * STEP), waiting, timeout)
+    };
+    let started = Instant::now();
+    let (fetched, _) = tokio::join!(wait(), async {
+        sleep(STEP).await;
+        topics::seek(&system, "t", "c", 99, any, deadline())
+            .await
+            .unwrap()
+    });
+    assert_eq!(fetched.unwrap().messages[0].offset, 99);
+    let (fetched, ()) = tokio::join!(wait(), async {
+        sleep(STEP).await;
+        topics::remove_consumer(&system, "t", "c", deadline())
+            .await
+            .unwrap();
+    });
+    assert!(matches!(fetched, Err(Error::NoConsumer)), "{fetched:?}");
+    assert!(started.elapsed() < 10 * STEP);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_timeout_of_a_fetch_limits_its_wait_for_a_turn() {
+    let duration = async |timeout: &str| {
+        let (node, system) = start().await;
+        let _holder = system.update_of(&Bytes::from(KEY), deadline());
+        sleep(STEP).await;
+        let target = format!("/v1/topics/t/consumers/c/fetch?timeout={timeout}");
+        let request = encode(&format!(r#"POST {target} {{"member": "m"}}"#), "");
+        let (server, started) = (server(&node.frontend), Instant::now());
+        exchange(&server, &request, None).await.unwrap();
+        started.elapsed()
+    };
+    // An invalid timeout selects the default, which is longer.
+    let (short, default) = (duration("0.05").await, duration("invalid").await);
+    assert!(short + 10 * STEP < default, "{short:?}, {default:?}");
 }

@@ -1,18 +1,21 @@
 //! Fetching and acknowledging messages, for exclusive and shared consumers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_access::Frontend;
 use caucus_ring::FormatLevel;
+use caucus_router::watch::Event;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::batch::StoredMessage;
-use super::consumer::{Consumer, FetchedRange, read_state};
+use super::consumer::{Consumer, FetchedRange, key, read_state};
 use super::turns::{ConsumerChange, modify};
 use super::view::{TopicGeneration, TopicView};
 use super::{Error, StartOffset, TopicPage, inside, page};
 use crate::Mirror;
+use crate::mirror::RangeChanges;
 
 /// The size limit of a fetch. Claimed messages beyond it are redelivered after the visibility timeout.
 const FETCHED_BYTES_MAX: usize = 64 << 20;
@@ -194,17 +197,58 @@ async fn read_in(
     }
 }
 
+/// The changes after which a waiting fetch reads its consumer again.
+struct FetchWakeups {
+    counter: Mirror,
+    consumer: RangeChanges,
+}
+
+impl FetchWakeups {
+    /// The caller must have read the consumer, because the watch on it does not check permissions.
+    async fn open(
+        frontend: &Frontend,
+        topic: &str,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<FetchWakeups, Error> {
+        let counter = Mirror::open(frontend, &inside(topic, "n"), deadline).await?;
+        // A fetch counts as one watch against its user's limit.
+        let (system, key) = (frontend.as_system(), key(topic, name));
+        let consumer = RangeChanges::of_key(&system, &key, counter.revision(), deadline).await?;
+        Ok(FetchWakeups { counter, consumer })
+    }
+
+    /// Waits for a publication, a deletion, or a seek to an offset before `next`. Cancel safe.
+    async fn next(&mut self, next: u64) -> Result<(), Error> {
+        let may_deliver = |event: &Arc<Event>| {
+            let stored = Consumer::read(event.record.as_ref()).ok();
+            stored.is_none_or(|it| it.next < next)
+        };
+        loop {
+            let (_, events) = tokio::select! {
+                biased;
+                changed = self.counter.next() => return Ok(changed?),
+                changed = self.consumer.next() => changed?,
+            };
+            if events.iter().any(may_deliver) {
+                return Ok(());
+            }
+        }
+    }
+}
+
 /// Fetches messages of a shared consumer. Other members receive them only if they are not acknowledged in time. Waits
-/// for messages until `until`, and returns none on timeout.
+/// for messages until `until`, and then returns none. `timeout` limits each request to the store.
 pub async fn fetch(
     frontend: &Frontend,
     topic: &str,
     name: &str,
     (member, count, visible): (&str, u64, Duration),
     (until, stop_waiting): (Instant, &CancellationToken),
+    timeout: Duration,
 ) -> Result<Fetched, Error> {
-    let deadline = || Instant::now() + frontend.options().timeout;
-    let mut mirror: Option<Mirror> = None;
+    let deadline = || Instant::now() + timeout;
+    let mut wakeups: Option<FetchWakeups> = None;
     let (node, member) = (frontend.clone(), member.to_owned());
     let take = move |consumer: &mut Consumer, view: TopicView| {
         if !consumer.shared {
@@ -245,9 +289,9 @@ pub async fn fetch(
         if until <= Instant::now() {
             return Ok(none);
         }
-        let Some(watched) = &mut mirror else {
-            // Open the watch, then read again so that no publication is missed.
-            mirror = Some(Mirror::open(frontend, &inside(topic, "n"), deadline()).await?);
+        let Some(watched) = &mut wakeups else {
+            // Open the watches, then read again so that no change is missed.
+            wakeups = Some(FetchWakeups::open(frontend, topic, name, deadline()).await?);
             continue;
         };
         let now_ms = (frontend.options().unix_ms)();
@@ -257,7 +301,7 @@ pub async fn fetch(
         });
         let turn = free.map_or(until, |free| free.min(until));
         tokio::select! {
-            changed = watched.next() => changed?,
+            changed = watched.next(consumer.next) => changed?,
             () = sleep_until(turn) => {}
             () = stop_waiting.cancelled() => return Ok(none),
         }

@@ -52,7 +52,7 @@ pub(super) struct FetchedRange {
 }
 
 impl Consumer {
-    fn read(record: Option<&Record>) -> Result<Consumer, Error> {
+    pub(super) fn read(record: Option<&Record>) -> Result<Consumer, Error> {
         decode(record, "the record of a consumer")?.ok_or(Error::NoConsumer)
     }
 

@@ -182,7 +182,9 @@ pub(super) async fn fetch(
     topic: &str,
     name: &str,
 ) -> Result<Answer, Problem> {
-    call.parse(TIMEOUT)?;
+    // For compatibility, an invalid timeout selects the default.
+    let timeout = call.timeout(&call.parse(TIMEOUT)?);
+    let timeout = timeout.unwrap_or(call.frontend.options().timeout);
     let (requested, _) = call.json::<FetchBody>().await?;
     call::check_name(&requested.member)?;
     let count = requested.count.unwrap_or(1);
@@ -198,7 +200,8 @@ pub(super) async fn fetch(
     let until = Instant::now() + wait(requested.wait)?;
     let request = (&requested.member[..], count as u64, visible);
     let disconnect = ClientDisconnect::of(call.parts).0;
-    let fetched = topics::fetch(call.frontend, topic, name, request, (until, &disconnect)).await?;
+    let waiting = (until, &disconnect);
+    let fetched = topics::fetch(call.frontend, topic, name, request, waiting, timeout).await?;
     if fetched.messages.is_empty() && disconnect.is_cancelled() {
         // An error is not recorded, so a retry waits for messages again.
         return Err(Problem::new(

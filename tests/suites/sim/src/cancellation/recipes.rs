@@ -148,10 +148,12 @@ async fn fetch_and_acknowledge(client: TrialClient) -> TrialResult {
     publish(&client).await?;
     topics::create_consumer(frontend, name, ID, StartOffset::First, true, deadline()).await?;
     let (member, stop) = ((ID, 1, WAIT * 100), CancellationToken::new());
+    let timeout = frontend.options().timeout;
+    let fetch = |until: Instant| topics::fetch(frontend, name, ID, member, (until, &stop), timeout);
     let request = async {
-        topics::fetch(frontend, name, ID, member, (Instant::now(), &stop)).await?;
+        fetch(Instant::now()).await?;
         topics::ack(frontend, name, ID, (0, 1), TopicGeneration::ANY, deadline()).await?;
-        topics::fetch(frontend, name, ID, member, (Instant::now() + WAIT, &stop)).await
+        fetch(Instant::now() + WAIT).await
     };
     succeeded(client.trial.abandon(request).await)?;
     topics::seek(frontend, name, ID, 0, TopicGeneration::ANY, deadline()).await?;

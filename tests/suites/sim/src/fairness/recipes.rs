@@ -298,6 +298,7 @@ async fn consume(client: &Prober, member: &str) -> Option<()> {
         SHARED,
         claim,
         (Instant::now(), &stop),
+        client.frontend.options().timeout,
     );
     let fetched = client.request("topics::fetch", fetch).await?;
     for message in fetched.messages {
