@@ -107,13 +107,15 @@ impl Client {
         }
         let mut frontend = self.frontend.clone();
         // With authentication enabled, the credentials may also identify a Caucus user. Otherwise they serve only ACLs,
-        // and the client keeps the user that it has.
+        // and the client keeps the user that it has. Unchecked credentials replace that user, which ends the connection.
         if frontend.is_auth_enabled() {
             let basic = format!("Basic {}", BASE64_STANDARD.encode(proof));
             let mut headers = HeaderMap::new();
             headers.insert(AUTHORIZATION, HeaderValue::try_from(basic).ok()?);
             if let Some(admitted) = self.tree.frontend.admit(&headers, &self.peer).await
-                && (admitted.user_name().is_some() || frontend.user_name().is_none())
+                && (admitted.user_name().is_some()
+                    || frontend.user_name().is_none()
+                    || admitted.judge(&AuthAction::SignedIn) == Some(Err(Denial::Crowded)))
             {
                 frontend = admitted;
             }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::{Buf as _, Bytes};
 use caucus_access::AdmissionGate;
 use caucus_cancellation::{CancellationTrial, ResourceGauges, SETTLE, TrialError, TrialResult};
@@ -14,7 +15,8 @@ use caucus_zookeeper::{
 use caucus_zookeeper_server::Server;
 use futures::FutureExt as _;
 use futures::future::maybe_done;
-use tokio::time::timeout;
+use tokio::task::unconstrained;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -78,6 +80,42 @@ async fn a_paused_connection_gets_only_the_responses_to_its_requests() {
     let xids = Vec::from_iter(reply_headers(output).iter().map(|it| it.xid));
     assert_eq!(xids.first(), Some(&1));
     assert!(xids.is_sorted(), "{xids:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn credentials_that_an_overloaded_node_cannot_check_end_the_connection() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let role = r#"{"permissions": [{"prefix": "/", "access": "readwrite"}]}"#;
+    user_with_role(&node, role).await;
+    let server = server_of(&node);
+    let (mut socket, stream, mut peer) = BlockingSocket::connect().unwrap();
+    peer.certificate = Some("ann".into());
+    let other = super::socket::peer(peer.address);
+    let check = async |number: u32| {
+        let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("user:{number}")));
+        let header = (http::header::AUTHORIZATION, basic.parse().unwrap());
+        node.frontend
+            .admit(&[header].into_iter().collect(), &other)
+            .await
+    };
+    // A queued password check keeps its place while nothing polls it. The second round replaces those that have run.
+    let mut checks = Vec::from_iter((0..600).map(|it| Box::pin(unconstrained(check(it)))));
+    for round in checks.chunks_mut(300) {
+        round.iter_mut().for_each(|it| drop(it.now_or_never()));
+        sleep(SETTLE).await;
+    }
+
+    let auth = Request::Auth(caucus_zookeeper::Auth {
+        scheme: "digest".to_owned(),
+        proof: Some("bob:secret".into()),
+        ..Default::default()
+    });
+    let input = [handshake(), encode(&[auth, create("/a", 0)])].concat();
+    socket.send(&input).await.unwrap();
+    let serving = server.serve_connection(stream, peer, CancellationToken::new());
+    _ = timeout(SESSION / 2, serving.boxed()).await;
+    let received = socket.received().unwrap();
+    assert!(!received.is_empty() && error_codes(received.into()).is_empty());
 }
 
 /// Returns a server whose gate admits nothing, because its granter belongs to a runtime that never runs.
