@@ -119,12 +119,7 @@ impl Frontend {
     }
 
     /// Records the end of a backup stream that a client has requested.
-    pub(crate) fn record_manual_backup(
-        &self,
-        revision: Revision,
-        is_full: bool,
-        is_complete: bool,
-    ) {
+    pub fn record_manual_backup(&self, revision: Revision, is_full: bool, is_complete: bool) {
         let Some(activity) = self.shared.activity.get() else {
             return;
         };

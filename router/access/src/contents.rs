@@ -106,6 +106,25 @@ impl Frontend {
         wanted: BackupSelection,
         deadline: Instant,
     ) -> Result<(Revision, BoxStream<'static, Bytes>), ContentsError> {
+        self.read_contents(wanted, true, deadline).await
+    }
+
+    /// Like [`contents`](Self::contents), for a caller that first converts the entries, and therefore
+    /// [records](Self::record_manual_backup) the outcome itself.
+    pub async fn unrecorded_contents(
+        &self,
+        wanted: BackupSelection,
+        deadline: Instant,
+    ) -> Result<(Revision, BoxStream<'static, Bytes>), ContentsError> {
+        self.read_contents(wanted, false, deadline).await
+    }
+
+    async fn read_contents(
+        &self,
+        wanted: BackupSelection,
+        records: bool,
+        deadline: Instant,
+    ) -> Result<(Revision, BoxStream<'static, Bytes>), ContentsError> {
         let lost_nodes = self.shared.router.lost_node_count();
         let mut leases = UnsentLeases::new(self.leases(deadline).await?);
         let (revision, restores) = self.backup_revision(wanted.revision, deadline).await?;
@@ -129,7 +148,7 @@ impl Frontend {
         };
         let first = futures::stream::iter([first.freeze()].into_iter().filter(|b| !b.is_empty()));
         // A client reads beyond the current revision only to learn the cluster ID.
-        let is_backup = wanted.after.is_none_or(|after| after <= revision);
+        let is_backup = records && wanted.after.is_none_or(|after| after <= revision);
         let recorded = is_backup.then_some((revision, wanted.after.is_none()));
         let rest = self.encode_remainder(rest, leases, lost_nodes, recorded);
         Ok((revision, first.chain(rest).boxed()))

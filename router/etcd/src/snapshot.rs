@@ -93,7 +93,7 @@ impl EtcdServices {
             format: backup::FORMAT,
             ..BackupSelection::default()
         };
-        let contents = self.frontend.contents(wanted, deadline).await;
+        let contents = self.frontend.unrecorded_contents(wanted, deadline).await;
         let (revision, mut entries) =
             contents.map_err(|problem| Status::unavailable(format!("caucus: {problem}")))?;
         let failed = |error: io::Error| Status::internal(format!("caucus: {error}"));
@@ -106,20 +106,24 @@ impl EtcdServices {
             values: BufWriter::new(values),
             at: 0,
         };
+        let frontend = self.frontend.clone();
+        let record = move |is_complete| frontend.record_manual_backup(revision, true, is_complete);
         let mut arrived = BytesMut::new();
         while let Some(some) = entries.next().await {
             arrived.extend_from_slice(&some);
             // A blocking write is acceptable here: pages of a few megabytes are written at memory speed.
-            spool.take(&mut arrived)?;
+            spool.take(&mut arrived).inspect_err(|_| record(false))?;
         }
         let (sender, mut blobs) = mpsc::channel(WAITING);
-        tokio::task::spawn_blocking(move || {
-            if let Err(error) = spool.send(revision.0, &sender) {
-                _ = sender.blocking_send(Err(failed(error)));
-            }
-        });
+        let sending = tokio::task::spawn_blocking(move || spool.send(revision.0, &sender));
         let blobs = futures::stream::poll_fn(move |context| blobs.poll_recv(context));
-        Ok(Box::pin(blobs))
+        // Only a client that has taken every message reaches the end.
+        let end = futures::stream::once(async move {
+            let sent = sending.await.unwrap_or_else(|error| Err(error.into()));
+            record(sent.is_ok());
+            futures::stream::iter(sent.err().map(failed).map(Err))
+        });
+        Ok(Box::pin(blobs.map(Ok).chain(end.flatten())))
     }
 }
 
@@ -167,11 +171,7 @@ impl Spool {
         Ok(())
     }
 
-    fn send(
-        self,
-        current: u64,
-        to: &mpsc::Sender<Result<SnapshotResponse, Status>>,
-    ) -> io::Result<()> {
+    fn send(self, current: u64, to: &mpsc::Sender<SnapshotResponse>) -> io::Result<()> {
         let values = self
             .values
             .into_inner()
@@ -241,7 +241,7 @@ fn lease_bucket(leases: BTreeMap<u64, Option<u64>>) -> BucketEntries {
 
 /// A writer that splits its output into messages and computes the checksum.
 struct Blobs<'a> {
-    to: &'a mpsc::Sender<Result<SnapshotResponse, Status>>,
+    to: &'a mpsc::Sender<SnapshotResponse>,
     left: u64,
     sum: Context,
     buffer: Vec<u8>,
@@ -256,7 +256,7 @@ impl Blobs<'_> {
             version: CLUSTER_VERSION.to_owned(),
         };
         let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-        self.to.blocking_send(Ok(answer)).map_err(gone)
+        self.to.blocking_send(answer).map_err(gone)
     }
 }
 

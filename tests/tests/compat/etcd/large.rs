@@ -1,9 +1,12 @@
-//! Range deletions that exceed the amount of data that one transaction may replace.
+//! Range deletions that exceed the amount of data that one transaction may replace, and large snapshots.
 
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::DeleteRangeRequest;
 use caucus_etcd::etcdserverpb::kv_client::KvClient;
+use caucus_etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+use caucus_etcd::etcdserverpb::{DeleteRangeRequest, SnapshotRequest};
+use caucus_tests::json::count;
+use caucus_tests::wait::wait_until;
 use caucus_tests::{DevCluster, Options};
 use serde_json::json;
 
@@ -61,4 +64,35 @@ fn a_range_of_any_size_is_deleted() {
     let repeated = cluster.client(1).send_as("once", ("POST", &path), &removal);
     assert_eq!(repeated.done(), done);
     assert_eq!(client.get(later).status, 200);
+}
+
+#[test]
+fn only_a_complete_snapshot_counts_as_a_backup() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let revision = run(async {
+        let mut kv = KvClient::new(node(&cluster, 1));
+        // The snapshot exceeds the client's flow-control window and the server's buffers.
+        for n in 0..6 {
+            let large = put(&format!("/large/{n}"), vec![b'x'; LARGE_BYTES]);
+            kv.put(large).await.expect("written");
+        }
+        let snapshot = async || {
+            let mut client = MaintenanceClient::new(node(&cluster, 1));
+            let started = client.snapshot(SnapshotRequest {}).await;
+            started.expect("a stream").into_inner()
+        };
+        drop(snapshot().await);
+        let written = kv.put(put("/later", vec![b'x'])).await.expect("written");
+        let mut complete = snapshot().await;
+        while complete.message().await.expect("a message").is_some() {}
+        written.into_inner().header.expect("a header").revision
+    });
+    wait_until("the event of the complete snapshot", LIMIT, || {
+        let events = cluster.client(1).get("/v1/events?kind=backup_completed");
+        let events = events.done()["events"].take();
+        assert!(count(&events) <= 1, "{events}");
+        events
+            .to_string()
+            .contains(&format!("at revision {revision}"))
+    });
 }
