@@ -22,13 +22,13 @@ use tower::Service;
 use crate::address::Address;
 use crate::dial::{Dialer, dial, host_of};
 
-pub(crate) type HttpClient = Client<Connector, Full<Bytes>>;
+pub(crate) type HttpClient = Client<SchemeConnector, Full<Bytes>>;
 pub(crate) type TlsConfigSource<'a> = &'a dyn Fn() -> Result<ClientConfig, caucus_tls::Error>;
 type BoxError = Box<dyn Error + Send + Sync>;
 
 /// The connector of the HTTP client.
 #[derive(Debug, Clone)]
-pub(crate) struct Connector {
+pub(crate) struct SchemeConnector {
     tls: Arc<ClientConfig>,
     optional_tls: Arc<[OptionalTls]>,
     warnings: Arc<Mutex<Warnings>>,
@@ -50,11 +50,11 @@ struct Warnings {
     pending: Vec<String>,
 }
 
-impl Connector {
+impl SchemeConnector {
     pub(crate) fn new(
         addresses: &[Address],
         tls_config: TlsConfigSource<'_>,
-    ) -> Result<Connector, caucus_tls::Error> {
+    ) -> Result<SchemeConnector, caucus_tls::Error> {
         let is_required = |it: &Address| it.base.starts_with("https:") && !it.is_tls_optional;
         let mut warnings = Vec::from_iter(addresses.iter().filter_map(|it| it.warning.clone()));
         // Loading the system's trusted CAs is slow, so skip it without `https:` endpoints.
@@ -81,7 +81,7 @@ impl Connector {
                 has_warned: AtomicBool::new(false),
             })
         });
-        let connector = Connector {
+        let connector = SchemeConnector {
             tls: Arc::new(config),
             optional_tls: optional_tls.collect(),
             warnings: Arc::default(),
@@ -161,7 +161,7 @@ impl Connector {
     }
 }
 
-impl Service<Uri> for Connector {
+impl Service<Uri> for SchemeConnector {
     type Response = MaybeHttpsStream<TokioIo<TcpStream>>;
     type Error = BoxError;
     type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;

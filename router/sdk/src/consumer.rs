@@ -18,7 +18,7 @@ pub struct SharedConsumer {
 /// A message that a shared consumer has delivered to one member.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
-pub struct Delivery {
+pub struct DeliveredMessage {
     /// The offset of the message in its topic.
     pub offset: u64,
     /// The number of deliveries of the message, including this one.
@@ -38,13 +38,17 @@ impl SharedConsumer {
 
     /// Fetches up to `count` messages without waiting. A message is delivered again unless it is acknowledged within
     /// `visible`.
-    pub async fn fetch(&self, count: usize, visible: Duration) -> Result<Vec<Delivery>, Error> {
+    pub async fn fetch(
+        &self,
+        count: usize,
+        visible: Duration,
+    ) -> Result<Vec<DeliveredMessage>, Error> {
         let body = json!({"member": self.member, "count": count, "visible": visible.as_secs_f64()});
         let request = Ask::post(format!("{}/fetch", self.path), &body).repeatable();
         let endpoints = self.client.endpoints();
         let page = endpoints.send_for_json(&request).await?;
         let delivery = |message: Value| {
-            Ok(Delivery {
+            Ok(DeliveredMessage {
                 offset: endpoints.field(&message, "offset")?,
                 deliveries: endpoints.field(&page, "times")?,
                 message,
@@ -55,7 +59,7 @@ impl SharedConsumer {
     }
 
     /// Acknowledges a message, so that no member receives it again.
-    pub async fn ack(&self, delivery: &Delivery) -> Result<(), Error> {
+    pub async fn ack(&self, delivery: &DeliveredMessage) -> Result<(), Error> {
         let body = json!({ "offset": delivery.offset });
         let generation = delivery.message["generation"].as_u64().unwrap_or(0);
         let header = HeaderName::from_static("caucus-generation");

@@ -35,7 +35,7 @@ pub use self::request::{Ask, BadHeader};
 pub use self::retry::BatchRetries;
 pub(crate) use self::retry::{EndpointFailure, ROUND_BACKOFF, RetryState};
 use crate::address::{Address, UrlCredentials};
-use crate::connector::{Connector, HttpClient, TlsConfigSource};
+use crate::connector::{HttpClient, SchemeConnector, TlsConfigSource};
 use crate::hints::{HintPolicy, Hints};
 use crate::liveness::EndpointLiveness;
 
@@ -82,7 +82,7 @@ pub fn authorization(user: &str, password: &str) -> HeaderValue {
 #[derive(Debug)]
 pub struct Endpoints {
     client: HttpClient,
-    connector: Connector,
+    connector: SchemeConnector,
     bases: Vec<String>,
     liveness: Arc<EndpointLiveness>,
     hints: Arc<Mutex<Hints>>,
@@ -159,10 +159,11 @@ impl Endpoints {
                 "the URLs contain different credentials",
             ));
         }
-        let connector = Connector::new(&addresses, tls_config).map_err(|error| BadEndpoint {
-            message: error.to_string(),
-            is_tls: true,
-        })?;
+        let connector =
+            SchemeConnector::new(&addresses, tls_config).map_err(|error| BadEndpoint {
+                message: error.to_string(),
+                is_tls: true,
+            })?;
         let bases: Vec<String> = addresses.into_iter().map(|address| address.base).collect();
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())

@@ -62,7 +62,7 @@ mod watch;
 
 pub use caucus_tls::{ClientFiles, Identity, PemSection};
 pub use client::Client;
-pub use consumer::{Delivery, SharedConsumer};
+pub use consumer::{DeliveredMessage, SharedConsumer};
 pub use election::{Campaign, Leadership};
 pub use endpoints::{
     Ask, BadEndpoint, BadHeader, BatchRetries, Endpoints, Error, Problem, authorization,

@@ -15,13 +15,14 @@ from suites.conformance.scenarios import SCENARIOS
 REASONS = {
     "sends no request": (
         "close", "stream.close", "Client::new", "Client::with_tls", "Client::of", "Client::endpoints",
-        "config reference", "config check"),
+        "Client::shared_consumer", "Endpoints::negotiated_bases", "config reference", "config check"),
     "reports the same event as `wait_lost`": ("lease.on_lost", "lock.on_lost"),
     "is the step of each iteration over a listing": ("listing.next_page",),
     "makes one attempt, and leaves retries to its caller": (
         "Endpoints::attempt", "Endpoints::is_ready", "Endpoints::open", "Endpoints::stream",
         "Lines::open", "Lines::next", "Lines::next_line"),
     "administers the history of the whole cluster": ("hold list", "hold take", "hold release", "hold enable", "hold disable"),
+    "sends the same request as `topic fetch` or `topic ack`": ("SharedConsumer::fetch", "SharedConsumer::ack"),
     "runs in the scenarios of the command line": (
         "ResumingStream::next_line", "Endpoints::keep_alive_within", "Endpoints::download", "Client::with_key_if_supported",
         "BatchRetries::send", "BatchRetries::failed"),
