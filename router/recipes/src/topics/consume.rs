@@ -238,7 +238,8 @@ impl FetchWakeups {
 }
 
 /// Fetches messages of a shared consumer. Other members receive them only if they are not acknowledged in time. Waits
-/// for messages until `until`, and then returns none. `timeout` limits each request to the store.
+/// for messages until `until`, and then returns none. `timeout` limits each request to the store, and the remaining
+/// wait extends it up to the default timeout.
 pub async fn fetch(
     frontend: &Frontend,
     topic: &str,
@@ -247,7 +248,12 @@ pub async fn fetch(
     (until, stop_waiting): (Instant, &CancellationToken),
     timeout: Duration,
 ) -> Result<Fetched, Error> {
-    let deadline = || Instant::now() + timeout;
+    // A client with a short timeout still allows for its wait, so a slow request need not end the fetch.
+    let deadline = || {
+        let now = Instant::now();
+        let within_wait = (until + timeout).min(now + frontend.options().timeout);
+        within_wait.max(now + timeout)
+    };
     let mut wakeups: Option<FetchWakeups> = None;
     let (node, member) = (frontend.clone(), member.to_owned());
     let take = move |consumer: &mut Consumer, view: TopicView| {
