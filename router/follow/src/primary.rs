@@ -153,6 +153,7 @@ impl Follower {
 
     async fn resume_after_hand_over(self) {
         let has_yielded = |state: &FollowState| !state.phase().accepts_writes();
+        // The pause must end even if the hand-over has failed.
         _ = self.wait_within(PAUSE_MAX, has_yielded).await;
         if let Err(error) = self.operate(Operation::Pause(false)).await {
             tracing::warn!(%error, "failed to resume rebalancing after a hand-over; run `caucus rebalance resume`");
