@@ -248,7 +248,8 @@ pub(crate) fn phase_for(
         Phase::Demoted if has_taken_over(state, head) => match discards {
             true => Ok(Phase::Copying),
             false => refused(
-                "the standby has taken over without reporting it: add `--discard` to replace this cluster's data with a copy",
+                "the standby has taken over without reporting it, and may lack this cluster's last writes if it was forced \
+                 or detached: save them with `caucus backup create`, and add `--discard`",
             ),
         },
         Phase::Deposed => refused(

@@ -405,7 +405,7 @@ fn a_demoted_primary_follows_its_successor_without_a_hand_over() {
 
     run(&second, "follow detach --yes").succeeds();
     run(&second, "kv put /app/0/after two").succeeds();
-    run(&first, &follow).assert_stderr(1, &["has taken over", "--discard"]);
+    run(&first, &follow).assert_stderr(1, &["has taken over", "may lack", "--discard"]);
     run(&first, &discard).succeeds();
     let [copy, source] = [&first, &second].map(|it| EtcdApi::at(&it.address(1)));
     await_same_keys(&source, &copy);
