@@ -237,6 +237,13 @@ impl FetchWakeups {
     }
 }
 
+/// A client with a short timeout still allows for its wait, so a slow request to the store need not end a fetch.
+fn request_deadline(frontend: &Frontend, until: Instant, timeout: Duration) -> Instant {
+    let now = Instant::now();
+    let within_wait = (until + timeout).min(now + frontend.options().timeout);
+    within_wait.max(now + timeout)
+}
+
 /// Fetches messages of a shared consumer. Other members receive them only if they are not acknowledged in time. Waits
 /// for messages until `until`, and then returns none. `timeout` limits each request to the store, and the remaining
 /// wait extends it up to the default timeout.
@@ -248,12 +255,7 @@ pub async fn fetch(
     (until, stop_waiting): (Instant, &CancellationToken),
     timeout: Duration,
 ) -> Result<Fetched, Error> {
-    // A client with a short timeout still allows for its wait, so a slow request need not end the fetch.
-    let deadline = || {
-        let now = Instant::now();
-        let within_wait = (until + timeout).min(now + frontend.options().timeout);
-        within_wait.max(now + timeout)
-    };
+    let deadline = || request_deadline(frontend, until, timeout);
     let mut wakeups: Option<FetchWakeups> = None;
     let (node, member) = (frontend.clone(), member.to_owned());
     let take = move |consumer: &mut Consumer, view: TopicView| {
