@@ -10,12 +10,14 @@ from typing import Any
 import pytest
 
 import caucus
-from caucus import AsyncClient, _request, _resolver
+from caucus import AsyncClient, Client, _http, _request, _resolver
+from caucus.errors import from_problem
 from cluster import HOST, TIMEOUT, Cluster
 from proxy import Fault, Proxy
 from test_retries import BUSY, through_proxy
 
 HEALTHY = b"HTTP/1.1 200 OK\r\n%bConnection: close\r\nContent-Length: 0\r\n\r\n"
+ENTRY_GONE = {"code": "session_expired", "status": 410}
 
 
 @pytest.fixture(autouse=True)
@@ -55,6 +57,15 @@ def test_a_waiter_leaves_a_silent_connection_and_keeps_its_position(node: Cluste
                 assert (await rival.transact([successor.fence])).succeeded
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("method", ["lock", "campaign"])
+def test_a_renewed_wait_ends_as_not_acquired(client: Client, method: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The first response comes from an earlier attempt, whose entry the latest attempt has removed at the end of the wait.
+    monkeypatch.setattr(_http, "from_problem", lambda context, _: from_problem(context, ENTRY_GONE))
+    with getattr(client, method)("overtaken", ttl=600), pytest.raises(caucus.NotAcquiredError) as raised:
+        getattr(client, method)("overtaken", ttl=600, wait=1.5)
+    assert (raised.value.code, raised.value.status, raised.value.outcome) == ("not_acquired", 409, "not_applied")
 
 
 @through_proxy

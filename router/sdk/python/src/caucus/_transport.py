@@ -19,7 +19,16 @@ from caucus._liveness import ANY_GROUP, FRESH, PROBE_TIMEOUT, Liveness
 from caucus._process import pinned_in_children
 from caucus._request import Request
 from caucus._tasks import cancel, first_done
-from caucus.errors import CaucusError, LimitError, NotFoundError, RequestTimeoutError, ServerError, TLSError, TransportError
+from caucus.errors import (
+    CaucusError,
+    LimitError,
+    NotFoundError,
+    RequestTimeoutError,
+    ServerError,
+    TLSError,
+    TransportError,
+    from_problem,
+)
 
 T = TypeVar("T")
 log = logging.getLogger("caucus")
@@ -28,6 +37,7 @@ TIMEOUT_DEFAULT = 10.0
 CONCURRENT_REQUESTS_MAX = 128
 """Further requests wait within their timeout. Keepalives, streams and blocking requests are exempt."""
 _OPEN_WAITS_MAX = 2
+_NOT_ACQUIRED = {"code": "not_acquired", "status": 409, "detail": "held by another client"}
 _PAUSE_MIN = 0.1
 _PAUSE_MAX = 2.0
 _SERVER_TIMEOUT_MAX = 60.0
@@ -46,6 +56,12 @@ def overload_pause(error: CaucusError) -> float:
 
 def _is_group_unavailable(error: CaucusError) -> bool:
     return isinstance(error, ServerError) and error.code in ("unavailable", "deadline")
+
+
+def _is_withdrawn(request: Request, error: BaseException | None) -> bool:
+    """Whether an attempt has lost its queue entry at the end of the wait, when the latest attempt removes that entry."""
+    # An attempt rounds its wait to milliseconds.
+    return isinstance(error, ServerError) and error.code == "session_expired" and request.remaining_wait() < 0.001
 
 
 def _server_timeout(timeout: float) -> float:
@@ -244,10 +260,11 @@ class Transport:
             return await self._attempt(endpoint, request, read, self._attempt_seconds(request, deadline))
 
         attempts: dict[asyncio.Task[T], int] = {}
-        failures, renewal = 0, -math.inf
+        failures, renewal, is_renewed = 0, -math.inf, False
         try:
             while True:
                 if time.monotonic() >= renewal:
+                    is_renewed |= bool(attempts)
                     endpoint = self._current if attempts else endpoint
                     attempts[asyncio.create_task(send(endpoint, is_renewal=bool(attempts)))] = endpoint
                     renewal = time.monotonic() + _request.RENEWAL_INTERVAL * random.uniform(0.75, 1)
@@ -259,6 +276,8 @@ class Transport:
                     if isinstance(error, _RenewalSkippedError):
                         renewal = renewal if attempts else -math.inf
                         continue
+                    if is_renewed and _is_withdrawn(request, error):
+                        raise from_problem(f"{request} at {self.pool.bases[failed]}", _NOT_ACQUIRED) from error
                     if not (attempts and isinstance(error, CaucusError) and error.transient):
                         return done.result()
                     log.debug("%s; renewing the wait", error)
