@@ -87,8 +87,7 @@ async fn print_samples(args: Top) -> Result<(), Fatal> {
 
 /// Shows samples. The terminal's modes stay unchanged, so no signal requires a cleanup.
 async fn show_on_terminal(args: &Top, path: String) -> Result<(), Fatal> {
-    // The view marks the missing nodes itself, and a warning would displace its lines.
-    let endpoints = args.target.cluster.connect()?.on_warning(|_| ());
+    let mut endpoints = args.target.cluster.connect()?;
     let (traffic, load) = (get("/v1/traffic?window=300&step=10"), get(path));
     let (traffic, load) = (traffic.fail_fast(), load.fail_fast());
     let is_live = !args.once && terminal::can_redraw();
@@ -110,6 +109,8 @@ async fn show_on_terminal(args: &Top, path: String) -> Result<(), Fatal> {
             is_live.then_some(rows),
         );
         if is_live {
+            // Further warnings would displace the lines of the view, which marks the missing nodes itself.
+            endpoints = endpoints.on_warning(|_| ());
             // The first frame moves earlier output into the scrollback.
             let scroll = "\n".repeat(if is_first { rows - 1 } else { 0 });
             print_verbatim((scroll + &frame::redraw(&screen, rows, columns)).as_bytes())?;
