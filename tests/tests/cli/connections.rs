@@ -106,6 +106,30 @@ fn an_endpoint_without_a_scheme_prefers_tls() {
 }
 
 #[test]
+fn unused_tls_options_stop_no_benchmark_and_no_import() {
+    let (source, target) = (
+        DevCluster::start(Options::nodes(1)),
+        DevCluster::start(Options::nodes(1)),
+    );
+    // Like a plaintext etcd, this proxy sends no HTTP response to a TLS handshake.
+    let proxy = Proxy::start(source.address(1), |chunk| {
+        assert_ne!(chunk[0], 0x16, "the benchmark has started a TLS handshake");
+        chunk.to_vec()
+    });
+    let options = "--cacert /dev/null/ca.crt";
+    let bench = format!("bench put --duration 1s --warmup 0s --keys 1 --clients 1 {options}");
+    for kind in ["etcd-json", "rust-client"] {
+        let run = run_at(&proxy.address, &format!("{bench} --target {kind}"));
+        run.assert_stderr(0, &["is not encrypted"]);
+    }
+    // This port accepts connections and never responds.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoints = format!("{},{}", target.address(1), silent.local_addr().unwrap());
+    let import = format!("import etcd --timeout 2s --from {}", source.address(1));
+    run_at(&endpoints, &format!("{import} {options}")).assert_stderr(0, &["is not encrypted"]);
+}
+
+#[test]
 fn an_invalid_port_and_a_missing_contexts_file_cause_warnings() {
     let home = tempfile::tempdir().unwrap();
     let run = |args: &str| {

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use caucus_cli::endpoints::{SignIn, TlsArgs, connect, listed};
+use caucus_cli::endpoints::{SignIn, TlsArgs, listed};
 use caucus_tls::Connector;
 use clap::ValueEnum;
 use http::HeaderValue;
@@ -241,16 +241,18 @@ impl Args {
         Some(caucus_sdk::authorization(user, password))
     }
 
-    /// With TLS options, gives each endpoint without a scheme the one that other commands would use.
-    pub(super) async fn with_schemes(mut self) -> Result<Self, Error> {
-        let files = self.tls.files();
-        let lacks_scheme = self.endpoints.iter().any(|it| !it.contains("://"));
-        if lacks_scheme && files != Default::default() && self.target != BenchTarget::Zookeeper {
-            let endpoints = connect(&self.endpoints, crate::rust_client::REQUEST_TIMEOUT, &files);
-            let endpoints = endpoints.map_err(|fatal| Error::Options(fatal.message))?;
-            self.endpoints = endpoints.negotiated_bases().await;
+    /// Warns if an endpoint without a scheme leaves the TLS options unused. Trying TLS first would fail at a plaintext
+    /// etcd, which closes the connection without an HTTP response.
+    pub(super) fn warn_about_plaintext(&self) {
+        if self.tls.files() != Default::default()
+            && self.target != BenchTarget::Zookeeper
+            && let Some(endpoint) = self.endpoints.iter().find(|it| !it.contains("://"))
+        {
+            caucus_cli::notice!(
+                "warning: {endpoint} has no scheme, so the connection is not encrypted despite the TLS options; \
+                 write https://{endpoint} to use TLS, or http://{endpoint} to accept plaintext"
+            );
         }
-        Ok(self)
     }
 
     /// Fills in the defaults that depend on other options, and rejects invalid combinations.

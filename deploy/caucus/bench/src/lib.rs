@@ -56,7 +56,8 @@ pub fn run(args: Args, is_development_build: bool) -> Result<(), Fatal> {
 }
 
 async fn measure(args: Args, is_development_build: bool) -> Result<(), Error> {
-    let args = Arc::new(args.validate()?.with_schemes().await?);
+    let args = Arc::new(args.validate()?);
+    args.warn_about_plaintext();
     let print = |text: String| {
         if is_development_build {
             caucus_cli::notice!(

@@ -10,7 +10,7 @@ use crate::target::BenchConnection;
 use crate::workload::Request;
 
 /// The library's default, which includes the retries.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One instance of the library. Logical clients share it, like the tasks of one application.
 #[derive(Clone)]
@@ -23,7 +23,8 @@ impl BenchConnection for RustClientConnection {
         let mut bases = args.endpoints.clone();
         let own = bases.iter().position(|known| known == endpoint);
         bases.rotate_left(own.expect("the driver opens only configured endpoints"));
-        let mut endpoints = Endpoints::with_tls(&bases, REQUEST_TIMEOUT, &args.tls.files())
+        let tls_config = || args.tls.files().reloading_config();
+        let mut endpoints = Endpoints::with_tls_config(&bases, REQUEST_TIMEOUT, &tls_config)
             .map_err(|error| RequestFailure::Broken(error.to_string()))?;
         if let Ok(Some((user, password))) = args.sign_in.credentials() {
             endpoints = endpoints.signed_in(user, password);

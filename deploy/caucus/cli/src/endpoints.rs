@@ -133,7 +133,7 @@ impl Cluster {
 }
 
 /// Returns the endpoints without credentials. With TLS files, an endpoint without a scheme tries TLS first.
-pub fn connect(
+pub(crate) fn connect(
     bases: &[String],
     timeout: Duration,
     files: &ClientFiles,

@@ -100,7 +100,12 @@ impl EtcdStore {
     /// Creates a client for the target cluster, with the user's credentials.
     pub(super) async fn target(cluster: &Cluster) -> Result<EtcdStore, Fatal> {
         let endpoints = cluster.connect()?;
-        let urls = endpoints.negotiated_bases().await;
+        let mut urls = endpoints.negotiated_bases().await;
+        // An endpoint that is down keeps `https://`, which must not make a plaintext cluster depend on the TLS files.
+        let uses = |scheme| urls.iter().any(|url| url.starts_with(scheme));
+        if uses("http://") && uses("https://") && cluster.tls.files().reloading_config().is_err() {
+            urls.retain(|url| url.starts_with("http://"));
+        }
         let header = cluster.credentials(&endpoints)?;
         let header = header.map(|(user, password)| caucus_sdk::authorization(&user, &password));
         Ok(EtcdStore {
