@@ -15,9 +15,11 @@ use tokio::time::timeout;
 
 /// The time after which the next address of a name is tried as well (RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// With these TCP keepalive settings, an idle connection to a dead machine fails after 25 s.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(10);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// With these TCP keepalive settings, an idle connection to a dead machine fails after 5 s. A waiter must retry before its
+/// queue entry expires, and the entry has at least two thirds of its TTL left. The shortest default TTL is 10 s.
+/// `TCP_USER_TIMEOUT` stays unset, because it would also end a connection to a live node that has stopped reading.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_PROBES: u32 = 3;
 
 /// The TCP layer of the HTTP client.
@@ -90,7 +92,7 @@ mod tests {
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let live = listener.local_addr().unwrap();
-        let connected = timeout(KEEPALIVE_IDLE, connect_any([silent, live].into_iter())).await;
+        let connected = timeout(ATTEMPT_DELAY * 40, connect_any([silent, live].into_iter())).await;
         assert_eq!(connected.unwrap().unwrap().peer_addr().unwrap(), live);
     }
 
@@ -100,6 +102,9 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().unwrap());
         let stream = dial(&url.parse().unwrap()).await.unwrap();
         assert!(sockopt::socket_keepalive(&stream).unwrap());
-        assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), KEEPALIVE_IDLE);
+        let probing =
+            sockopt::tcp_keepintvl(&stream).unwrap() * sockopt::tcp_keepcnt(&stream).unwrap();
+        let idle = sockopt::tcp_keepidle(&stream).unwrap();
+        assert_eq!(idle + probing, Duration::from_secs(5));
     }
 }

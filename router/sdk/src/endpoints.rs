@@ -3,7 +3,6 @@
 mod error;
 mod failover;
 mod hinted;
-mod renewal;
 mod request;
 mod retry;
 

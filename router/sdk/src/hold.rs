@@ -69,8 +69,7 @@ impl HoldGuard {
         let (started, mut backoff) = (Instant::now(), ROUND_BACKOFF);
         loop {
             let (sent, left) = (clock::now(), wait.saturating_sub(started.elapsed()));
-            let ttl = Duration::from_secs(options.lease_ttl_s());
-            let held = client.turn(left, |left| request(left).queued(ttl)).await?;
+            let held = client.turn(left, &request).await?;
             let token = client.endpoints().field(&held, "token")?;
             let key: String = client.endpoints().field(&held, "key")?;
             let release = Ask::post(release_path.clone(), &held);

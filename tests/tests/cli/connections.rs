@@ -1,9 +1,10 @@
-//! The connections of the command line and the Rust client: TLS, proxies, silence and outages.
+//! The connections of the command line and the Rust client: TLS, proxies, disconnects and outages.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use caucus_sdk::{Client, Endpoints};
@@ -17,11 +18,11 @@ use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A TCP proxy that can silence its open connections.
+/// A TCP proxy that can disconnect its clients.
 struct Proxy {
     address: String,
-    /// A connection forwards data only while this number is unchanged.
-    silences: Arc<AtomicUsize>,
+    /// The client's side of each connection, and a flag that keeps the node's side open.
+    clients: Receiver<(TcpStream, Arc<AtomicBool>)>,
 }
 
 impl Proxy {
@@ -29,37 +30,47 @@ impl Proxy {
     fn start(node: String, rewrite: fn(&[u8]) -> Vec<u8>) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
-        let silences = Arc::<AtomicUsize>::default();
-        let shared = silences.clone();
+        let (accepted, clients) = channel();
         std::thread::spawn(move || -> io::Result<()> {
             loop {
                 let (client, server) = (listener.accept()?.0, TcpStream::connect(&node)?);
-                forward(client.try_clone()?, server.try_clone()?, &shared, rewrite);
-                forward(server, client, &shared, <[u8]>::to_vec);
+                let is_cut = Arc::<AtomicBool>::default();
+                _ = accepted.send((client.try_clone()?, is_cut.clone()));
+                forward(
+                    client.try_clone()?,
+                    server.try_clone()?,
+                    is_cut.clone(),
+                    rewrite,
+                );
+                forward(server, client, is_cut, <[u8]>::to_vec);
             }
         });
-        Proxy { address, silences }
+        Proxy { address, clients }
+    }
+
+    /// Ends the open connections without notifying the node, as TCP keepalive does after the failure of a machine.
+    fn disconnect_clients(&self) {
+        // A client reconnects at once, and its new connection must stay open.
+        for (client, is_cut) in Vec::from_iter(self.clients.try_iter()) {
+            is_cut.store(true, Ordering::SeqCst);
+            _ = client.shutdown(Shutdown::Both);
+        }
     }
 }
 
 fn forward(
     mut from: TcpStream,
     mut to: TcpStream,
-    silences: &Arc<AtomicUsize>,
+    is_cut: Arc<AtomicBool>,
     rewrite: fn(&[u8]) -> Vec<u8>,
 ) {
-    let (silences, initial) = (silences.clone(), silences.load(Ordering::SeqCst));
     std::thread::spawn(move || -> io::Result<()> {
         let mut chunk = [0; 8192];
         loop {
-            match (
-                from.read(&mut chunk)?,
-                silences.load(Ordering::SeqCst) == initial,
-            ) {
-                (0, true) => return to.shutdown(Shutdown::Both),
-                (0, false) => return Ok(()),
-                (length, true) => to.write_all(&rewrite(&chunk[..length]))?,
-                (_, false) => {}
+            match from.read(&mut chunk)? {
+                _ if is_cut.load(Ordering::SeqCst) => return Ok(()),
+                0 => return to.shutdown(Shutdown::Both),
+                length => to.write_all(&rewrite(&chunk[..length]))?,
             }
         }
     });
@@ -167,7 +178,7 @@ fn a_proxy_that_merges_slashes_changes_no_key() {
 }
 
 #[test]
-fn a_waiter_with_one_silent_endpoint_keeps_its_position() {
+fn a_waiter_with_one_endpoint_keeps_its_position_after_a_disconnect() {
     let cluster = DevCluster::start(Options::nodes(1));
     let (proxy, mut node) = (
         Proxy::start(cluster.address(1), <[u8]>::to_vec),
@@ -177,37 +188,17 @@ fn a_waiter_with_one_silent_endpoint_keeps_its_position() {
         .post("/v1/locks/a/acquire", &json!({"ttl": 600}))
         .done();
     let runtime = Runtime::new().unwrap();
-    let request = Client::of(endpoints_of(&proxy.address))
-        .lock("a")
-        .ttl(TIMEOUT * 3);
+    let request = Client::of(endpoints_of(&proxy.address)).lock("a");
     let waiter = runtime.spawn(request.wait(LIMIT * 10).acquire());
     let mut key = json!(null);
     wait_until("the waiter's entry", LIMIT, || {
         key = node.get("/v1/locks/a").done()["waiters"][0]["key"].clone();
         key.is_string()
     });
-    proxy.silences.fetch_add(1, Ordering::SeqCst);
+    proxy.disconnect_clients();
     node.post("/v1/locks/a/release", &held).done();
     let lock = runtime.block_on(async { timeout(LIMIT, waiter).await });
     assert_eq!(key, lock.unwrap().unwrap().unwrap().key());
-}
-
-#[test]
-fn a_renewed_wait_ends_and_leaves_the_queue() {
-    let cluster = DevCluster::start(Options::nodes(1));
-    let (mut node, runtime) = (cluster.client(1), Runtime::new().unwrap());
-    node.post("/v1/locks/a/acquire", &json!({"ttl": 600}))
-        .done();
-    let request = Client::of(endpoints_of(&cluster.address(1)))
-        .lock("a")
-        .ttl(TIMEOUT * 2);
-    let error = runtime
-        .block_on(request.wait(TIMEOUT * 5 / 2).acquire())
-        .unwrap_err();
-    assert_eq!(error.code(), Some("not_acquired"));
-    wait_until("an empty queue", LIMIT, || {
-        node.get("/v1/locks/a").done()["waiters"] == json!([])
-    });
 }
 
 #[test]

@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 import posixpath
 import re
+import socket
+import struct
 from collections import deque
 from collections.abc import AsyncIterator
 from typing import Literal
@@ -35,6 +37,7 @@ class Proxy:
         self._streams: set[asyncio.StreamWriter] = set()
         """The connections that carry a stream or a blocking request."""
         self._silenced: set[asyncio.StreamWriter] = set()
+        self._reset: set[asyncio.StreamWriter] = set()
 
     @contextlib.asynccontextmanager
     async def serve(self) -> AsyncIterator["Proxy"]:
@@ -50,6 +53,13 @@ class Proxy:
     def silence(self) -> None:
         """Discards the further responses on all open streams and waits, without closing their connections."""
         self._silenced |= self._streams
+
+    def reset(self) -> None:
+        """Resets the client's side of all open streams and waits. The node notices nothing, like a dead machine."""
+        for client in self._streams - self._reset:
+            client.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            client.transport.abort()
+        self._reset |= self._streams
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._connections.add(asyncio.create_task(self._relay(reader, writer)))
@@ -68,7 +78,8 @@ class Proxy:
             if b'"wait":' in data:
                 self._streams.add(client)
             server.write(_REQUEST_PATH.sub(_normalized, data) if self.normalizes_paths else data)
-        server.close()
+        if client not in self._reset:
+            server.close()
 
     async def _copy_responses(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(1 << 16):

@@ -10,19 +10,16 @@ from typing import Any
 import pytest
 
 import caucus
-from caucus import AsyncClient, Client, _http, _request, _resolver
-from caucus.errors import from_problem
+from caucus import AsyncClient, _resolver, topics
+from caucus._request import Request
 from cluster import HOST, TIMEOUT, Cluster
 from proxy import Fault, Proxy
 from test_retries import BUSY, through_proxy
 
-HEALTHY = b"HTTP/1.1 200 OK\r\n%bConnection: close\r\nContent-Length: 0\r\n\r\n"
-ENTRY_GONE = {"code": "session_expired", "status": 410}
-
 
 @pytest.fixture(autouse=True)
-def frequent_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_request, "RENEWAL_INTERVAL", 0.5)
+def short_fetches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(topics, "_FETCH_WAIT_MAX", 0.5)
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -35,49 +32,43 @@ def waits(proxy: Proxy) -> int:
     return sum(b'"wait":' in data for data in proxy.requests)
 
 
+@pytest.mark.parametrize("lacks_option", [False, True])
+def test_connections_use_tcp_keepalive(node: Cluster, lacks_option: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with AsyncClient(node.endpoints, timeout=TIMEOUT) as client:
+            stream = await client._transport.open(Request("GET", "/v1/watch?prefix=idle"))
+            assert stream._inner.connection and stream._inner.connection.transport
+            live = stream._inner.connection.transport.get_extra_info("socket")
+            idle, interval, probes = (live.getsockopt(socket.IPPROTO_TCP, option) for option in options)
+            assert live.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+            assert interval * probes == 3 and (lacks_option or idle == 2)
+            stream.close()
+
+    options = socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT
+    if lacks_option:
+        monkeypatch.delattr(socket, "TCP_KEEPIDLE")
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize(("method", "prefix"), [("lock", "/@lock/"), ("campaign", "/@election/")])
-def test_a_waiter_leaves_a_silent_connection_and_keeps_its_position(node: Cluster, method: str, prefix: str) -> None:
+def test_a_waiter_keeps_its_position_after_a_reset(node: Cluster, method: str, prefix: str) -> None:
     async def main() -> None:
         async with (
             Proxy(node.endpoints[0]).serve() as proxy,
             AsyncClient(proxy.endpoint, timeout=TIMEOUT) as client,
             AsyncClient(node.endpoints, timeout=TIMEOUT) as rival,
         ):
-            held = await getattr(rival, method)("silent", ttl=600)
-            queue = await rival.watch(f"{prefix}silent/")
-            waiting = asyncio.ensure_future(getattr(client, method)("silent", ttl=600))
+            held = await getattr(rival, method)("reset", ttl=600)
+            queue = await rival.watch(f"{prefix}reset/")
+            waiting = asyncio.ensure_future(getattr(client, method)("reset", ttl=600))
             (entry,) = (await queue.next(TIMEOUT)).changes
-            # Neither a refused renewal nor the end of an earlier attempt may remove the entry.
-            proxy.faults += [HEALTHY % b"Caucus-Idempotency: full\r\n", BUSY % 0]
-            await until(lambda: waits(proxy) >= 5)
-            proxy.silence()
+            proxy.reset()
+            await until(lambda: waits(proxy) == 2)
             await held.close()
             async with await asyncio.wait_for(waiting, TIMEOUT) as successor:
                 assert entry.record and successor.token == entry.record.create_revision
-                assert (await rival.transact([successor.fence])).succeeded
 
     asyncio.run(main())
-
-
-@pytest.mark.parametrize("method", ["lock", "campaign"])
-def test_a_renewed_wait_ends_as_not_acquired(client: Client, method: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    # The first response comes from an earlier attempt, whose entry the latest attempt has removed at the end of the wait.
-    monkeypatch.setattr(_http, "from_problem", lambda context, _: from_problem(context, ENTRY_GONE))
-    with getattr(client, method)("overtaken", ttl=600), pytest.raises(caucus.NotAcquiredError) as raised:
-        getattr(client, method)("overtaken", ttl=600, wait=1.5)
-    assert (raised.value.code, raised.value.status, raised.value.outcome) == ("not_acquired", 409, "not_applied")
-
-
-@through_proxy
-async def test_a_waiter_sends_no_renewal_to_an_old_release(client: AsyncClient, proxy: Proxy) -> None:
-    held = await client.lock("unrenewed", ttl=600)
-    waiting = asyncio.ensure_future(client.lock("unrenewed", ttl=600))
-    await until(lambda: waits(proxy) == 2)
-    proxy.faults += [HEALTHY % b""] * 2
-    await until(lambda: not proxy.faults)
-    assert waits(proxy) == 2
-    await held.close()
-    await (await asyncio.wait_for(waiting, TIMEOUT)).close()
 
 
 @functools.partial(through_proxy, timeout=4)
@@ -94,7 +85,9 @@ async def test_a_fetch_leaves_a_silent_connection(client: AsyncClient, proxy: Pr
 async def test_a_fetch_ends_after_its_whole_wait(client: AsyncClient, proxy: Proxy) -> None:
     await client.topics.create_consumer("idle", "pool", shared=True)
     started = asyncio.get_running_loop().time()
+    before = await client.put("idle", 1)
     assert await client.topics.fetch("idle", "pool", "member", wait=1.2) == []
+    assert await client.put("idle", 2) == before + 1, "an empty fetch writes nothing"
     assert asyncio.get_running_loop().time() - started > 1.1
 
 

@@ -130,7 +130,7 @@ impl Endpoints {
         }
         tokio::select! {
             biased;
-            outcome = self.renewed_exchange(index, request, left) => FailoverAttempt::Ended(outcome),
+            outcome = self.exchange(index, request, left) => FailoverAttempt::Ended(outcome),
             () = sleep(left) => FailoverAttempt::Abandoned(timed_out(limit, false)),
             // Any other request has an unknown outcome once it is abandoned, so it gets its full timeout.
             reason = self.liveness.failure(index), if request.is_repeatable() => {

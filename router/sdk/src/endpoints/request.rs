@@ -25,8 +25,6 @@ pub struct Ask {
     pub(crate) has_key_fallback: bool,
     has_replaceable_key: bool,
     pub(super) wait: Duration,
-    /// The TTL of the request's queue entry, if the request waits for a lock or a leadership.
-    pub(super) queue_ttl: Option<Duration>,
     /// The key whose hint the request follows.
     pub(super) key: Option<String>,
     pub(super) retry_limit: RetryLimit,
@@ -46,7 +44,6 @@ impl Ask {
             has_key_fallback: false,
             has_replaceable_key: false,
             wait: Duration::ZERO,
-            queue_ttl: None,
             key: None,
             retry_limit: RetryLimit::Timeout,
             node_specific: None,
@@ -137,11 +134,6 @@ impl Ask {
 
     pub(crate) fn until_stream_closes(mut self) -> Ask {
         self.retry_limit = RetryLimit::Stream;
-        self
-    }
-
-    pub(crate) fn queued(mut self, ttl: Duration) -> Ask {
-        self.queue_ttl = Some(ttl);
         self
     }
 

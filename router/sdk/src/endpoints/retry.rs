@@ -96,15 +96,6 @@ impl EndpointFailure {
         self.error.code().is_some()
     }
 
-    pub(super) fn is_transient(&self) -> bool {
-        !self.is_permanent && self.error.code() != Some("not_acquired")
-    }
-
-    /// Whether the connection broke after the request was sent.
-    pub(super) fn is_disconnect(&self) -> bool {
-        !self.is_response() && !self.is_unsent()
-    }
-
     fn is_busy(&self) -> bool {
         self.error.code() == Some("busy")
     }

@@ -4,8 +4,9 @@ import asyncio
 import io
 import json
 import os
+import socket
 from collections.abc import AsyncGenerator, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 
@@ -28,6 +29,11 @@ _TARGET_BYTES_MAX = 65534
 STREAMED_BYTES_MIN = 1 << 20
 _DRAINED_BYTES_MAX = 4 << 20
 """A node that rejects a longer body closes the connection, so its error reaches only a client that has not sent the body."""
+_TCP_KEEPALIVE = {"TCP_KEEPIDLE": 2, "TCP_KEEPALIVE": 2, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 3}
+"""With these options, an idle connection to a dead machine fails after 5 s. macOS names the idle time `TCP_KEEPALIVE`.
+
+`TCP_USER_TIMEOUT` stays unset, because it would also end a connection to a live node that has stopped reading.
+"""
 
 
 class Delivery:
@@ -37,6 +43,17 @@ class Delivery:
 
 
 _delivery: ContextVar[Delivery] = ContextVar("delivery")
+
+
+def _keepalive_socket(address: aiohttp.AddrInfoType) -> socket.socket:
+    """Creates a socket with the TCP keepalive options that the platform supports."""
+    created = socket.socket(*address[:3])
+    with suppress(OSError):
+        created.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in _TCP_KEEPALIVE.items():
+        with suppress(AttributeError, OSError):
+            created.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    return created
 
 
 class _Connector(aiohttp.TCPConnector):
@@ -203,7 +220,7 @@ class Pool:
             self._loop: asyncio.AbstractEventLoop = asyncio.get_running_loop()
             self._session = aiohttp.ClientSession(
                 # With a connection limit, watches and waiting locks could starve the keepalives.
-                connector=_Connector(limit=0, resolver=Resolver()),
+                connector=_Connector(limit=0, resolver=Resolver(), socket_factory=_keepalive_socket),
                 # The default timeout would end every stream after five minutes.
                 timeout=aiohttp.ClientTimeout(total=None),
                 cookie_jar=aiohttp.DummyCookieJar(),

@@ -9,8 +9,6 @@ from urllib.parse import quote
 from caucus._encoding import JSON, Fields, dump, key_bytes, value_body
 
 WAIT_MAX = 3600.0
-RENEWAL_INTERVAL = 30.0
-"""The maximum seconds for which a blocking request relies on one connection. The server sends no heartbeats during a wait."""
 _SHOWN_PATH_MAX = 500
 
 
@@ -26,11 +24,8 @@ class Request:
     headers: dict[str, str] = field(default_factory=dict)
     wait_until: float | None = None
     """The monotonic time until which the server may block. Each attempt sends its share as `wait`."""
-    is_queued: bool = False
-    """Whether the wait has a position in a queue, which the server gives up when the wait ends or its connection closes.
-
-    The attempts of such a request overlap. An attempt of any other request blocks for at most `RENEWAL_INTERVAL`.
-    """
+    attempt_wait_max: float = WAIT_MAX
+    """The maximum seconds for which the server may block one attempt."""
     key: bytes | None = None
     """The key whose hint the request follows."""
     shown_path: str | None = None
@@ -71,7 +66,7 @@ class Request:
 
     def attempt_wait(self) -> float:
         """Returns the seconds for which the server may block the next attempt."""
-        return min(self.remaining_wait(), WAIT_MAX if self.is_queued else RENEWAL_INTERVAL)
+        return min(self.remaining_wait(), self.attempt_wait_max)
 
     def target(self) -> str:
         """Returns the encoded path and query. Parameters that are `None` or `False` are omitted."""

@@ -22,9 +22,3 @@ async def race(*coroutines: Coroutine[Any, Any, T]) -> T:
     finally:
         await cancel(tasks)
     return next(task for task in tasks if task in done).result()
-
-
-async def first_done(tasks: Collection[asyncio.Task[T]], timeout: float) -> asyncio.Task[T] | None:
-    """Returns a task that has ended, preferably a successful one, or `None` after the timeout."""
-    done, _ = await asyncio.wait(tasks, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-    return min(done, key=lambda task: task.exception() is not None, default=None)

@@ -11,24 +11,15 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
-from caucus import _clock, _request
+from caucus import _clock
 from caucus._encoding import Fields
 from caucus._hints import REQUEST_TIMEOUT, Hints, Target, number
 from caucus._http import Delivery, Pool, Response
 from caucus._liveness import ANY_GROUP, FRESH, PROBE_TIMEOUT, Liveness
 from caucus._process import pinned_in_children
 from caucus._request import Request
-from caucus._tasks import cancel, first_done
-from caucus.errors import (
-    CaucusError,
-    LimitError,
-    NotFoundError,
-    RequestTimeoutError,
-    ServerError,
-    TLSError,
-    TransportError,
-    from_problem,
-)
+from caucus._tasks import cancel
+from caucus.errors import CaucusError, LimitError, NotFoundError, RequestTimeoutError, ServerError, TLSError, TransportError
 
 T = TypeVar("T")
 log = logging.getLogger("caucus")
@@ -36,8 +27,6 @@ log = logging.getLogger("caucus")
 TIMEOUT_DEFAULT = 10.0
 CONCURRENT_REQUESTS_MAX = 128
 """Further requests wait within their timeout. Keepalives, streams and blocking requests are exempt."""
-_OPEN_WAITS_MAX = 2
-_NOT_ACQUIRED = {"code": "not_acquired", "status": 409, "detail": "held by another client"}
 _PAUSE_MIN = 0.1
 _PAUSE_MAX = 2.0
 _SERVER_TIMEOUT_MAX = 60.0
@@ -56,12 +45,6 @@ def overload_pause(error: CaucusError) -> float:
 
 def _is_group_unavailable(error: CaucusError) -> bool:
     return isinstance(error, ServerError) and error.code in ("unavailable", "deadline")
-
-
-def _is_withdrawn(request: Request, error: BaseException | None) -> bool:
-    """Whether an attempt has lost its queue entry at the end of the wait, when the latest attempt removes that entry."""
-    # An attempt rounds its wait to milliseconds.
-    return isinstance(error, ServerError) and error.code == "session_expired" and request.remaining_wait() < 0.001
 
 
 def _server_timeout(timeout: float) -> float:
@@ -88,10 +71,6 @@ def _timed_out(request: Request, base: str, started: float, is_sent: bool) -> Re
     error = RequestTimeoutError(f"{request} at {base} failed: no response in {time.monotonic() - started:.1f} s")
     error.outcome = "unknown" if is_sent and request.is_write else "not_applied"
     return error
-
-
-class _RenewalSkippedError(Exception):
-    """The node has an alarm, or runs a release up to 0.4.0, in which the end of any attempt removes the queue entry."""
 
 
 class Transport:
@@ -207,9 +186,8 @@ class Transport:
                     return await self._hinted_attempt(hinted, request, read, remaining)
                 if unknown and request.is_destructive and not await self._records_responses(endpoint, deadline):
                     break
-                if request.is_queued:
-                    return await self._renewed_attempt(endpoint, request, read, deadline)
-                return await self._attempt(endpoint, request, read, self._attempt_seconds(request, deadline))
+                seconds = min(deadline - time.monotonic(), _attempt_timeout(self.timeout) + request.attempt_wait())
+                return await self._attempt(endpoint, request, read, seconds)
             except CaucusError as error:
                 unknown = error if error.outcome == "unknown" else unknown
                 error.outcome = "unknown" if unknown else "not_applied"
@@ -241,58 +219,7 @@ class Transport:
             await asyncio.sleep(pause)
         raise unknown
 
-    def _attempt_seconds(self, request: Request, deadline: float) -> float:
-        return min(deadline - time.monotonic(), _attempt_timeout(self.timeout) + request.attempt_wait())
-
-    async def _renewed_attempt(
-        self, endpoint: int, request: Request, read: Callable[[Response], Awaitable[T]], deadline: float
-    ) -> T:
-        """Waits in a queue, and repeats the request at intervals, because a dead connection is as silent as a wait.
-
-        Only the request that reached the queue entry last removes it when its connection closes. No response confirms that
-        a renewal has arrived, so an attempt stays open until two later ones are open. A transient failure ends the call only
-        if no other attempt is open.
-        """
-
-        async def send(endpoint: int, is_renewal: bool) -> T:
-            if is_renewal and not await self._records_responses(endpoint, deadline, if_hidden=True):
-                raise _RenewalSkippedError
-            return await self._attempt(endpoint, request, read, self._attempt_seconds(request, deadline))
-
-        attempts: dict[asyncio.Task[T], int] = {}
-        failures, renewal, is_renewed = 0, -math.inf, False
-        try:
-            while True:
-                if time.monotonic() >= renewal:
-                    is_renewed |= bool(attempts)
-                    endpoint = self._current if attempts else endpoint
-                    attempts[asyncio.create_task(send(endpoint, is_renewal=bool(attempts)))] = endpoint
-                    renewal = time.monotonic() + _request.RENEWAL_INTERVAL * random.uniform(0.75, 1)
-                has_surplus = len(attempts) > _OPEN_WAITS_MAX
-                # The newest attempt needs time to reach the entry before the oldest one closes.
-                done = await first_done(attempts, _request.RENEWAL_INTERVAL / 6 if has_surplus else renewal - time.monotonic())
-                if done is not None:
-                    failed, error = attempts.pop(done), done.exception()
-                    if isinstance(error, _RenewalSkippedError):
-                        renewal = renewal if attempts else -math.inf
-                        continue
-                    if is_renewed and _is_withdrawn(request, error):
-                        raise from_problem(f"{request} at {self.pool.bases[failed]}", _NOT_ACQUIRED) from error
-                    if not (attempts and isinstance(error, CaucusError) and error.transient):
-                        return done.result()
-                    log.debug("%s; renewing the wait", error)
-                    if not isinstance(error, LimitError):
-                        self.leave(failed)
-                    failures += 1
-                    renewal = time.monotonic() + max(backoff(failures), error.retry_after, overload_pause(error))
-                elif has_surplus:
-                    oldest = next(iter(attempts))
-                    del attempts[oldest]
-                    await cancel([oldest])
-        finally:
-            await cancel(attempts)
-
-    async def _records_responses(self, endpoint: int, deadline: float, if_hidden: bool = False) -> bool:
+    async def _records_responses(self, endpoint: int, deadline: float) -> bool:
         """Whether a node reports that it recognizes the retry of a recorded write."""
 
         async def read(response: Response) -> bool:
@@ -306,7 +233,7 @@ class Transport:
             if error.transient:
                 raise
             # A proxy hides the route.
-            return if_hidden
+            return False
 
     async def _attempt(
         self, endpoint: int, request: Request, read: Callable[[Response], Awaitable[T]], seconds: float, probe: bool = True

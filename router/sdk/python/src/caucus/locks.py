@@ -58,8 +58,7 @@ class AsyncLock(AsyncResource):
         while True:
             try:
                 lease = lease or await grant(transport, ttl, delay)
-                fields = body | {"lease": lease.id}
-                request = Request("POST", f"{path}/{cls._ACTIONS[0]}", json=fields, wait_until=until, is_queued=True)
+                request = Request("POST", f"{path}/{cls._ACTIONS[0]}", json=body | {"lease": lease.id}, wait_until=until)
                 held = await race(_raise_on_loss(request, lease), transport.send(request))
                 return cls(transport, path, lease, held, (body, ttl, delay, wait))
             except BaseException as error:
@@ -180,7 +179,7 @@ async def _raise_on_loss(request: Request, lease: AsyncLease) -> Fields:
 
 
 def _can_reenter(error: BaseException) -> bool:
-    """Whether a waiter has only lost its position. The server can report `NotAcquiredError` before the wait has ended."""
+    """Whether a waiter has only lost its position. `NotAcquiredError` also ends each hour of a longer wait."""
     if isinstance(error, ServerError) and error.code in ("session_expired", "lease_not_found"):
         return True
     return isinstance(error, LostError | NotAcquiredError) or (isinstance(error, CaucusError) and error.transient)

@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from caucus import _request
 from caucus._arguments import checked_methods
 from caucus._encoding import Fields, present, read_key, read_value, segment, value_fields
 from caucus._request import Request
@@ -13,6 +12,9 @@ from caucus._transport import Api
 from caucus.errors import ServerError
 from caucus.resources import opens
 from caucus.streams import AsyncStream, Source, open_stream
+
+_FETCH_WAIT_MAX = 30.0
+"""The seconds after which a fetch sends a new request. TCP keepalive does not detect a dead node behind a proxy."""
 
 Start = int | Literal["first", "next"]
 
@@ -161,10 +163,11 @@ class AsyncTopics(Api):
     ) -> list[Message]:
         """Fetches messages of a shared consumer, which redelivers them unless they are acknowledged in `visible` seconds."""
         body = {"member": member, "count": count, "visible": visible}
-        request = Request("POST", f"{_path(topic, consumer)}/fetch", json=body, wait_until=time.monotonic() + wait)
+        path, until = f"{_path(topic, consumer)}/fetch", time.monotonic() + wait
+        request = Request("POST", path, json=body, wait_until=until, attempt_wait_max=_FETCH_WAIT_MAX)
         # An idempotency key would cost two more writes. The messages of a lost response are redelivered.
         while True:
-            is_last = request.remaining_wait() <= _request.RENEWAL_INTERVAL
+            is_last = request.remaining_wait() <= request.attempt_wait_max
             if (messages := _read_page(await self._transport.send(request))) or is_last:
                 return messages
 
