@@ -17,6 +17,7 @@
 mod attempt;
 mod attempt_ids;
 mod deferred;
+mod duplicates;
 mod evaluate;
 mod legacy;
 mod no_op_check;
@@ -80,6 +81,7 @@ struct Inner {
     names: AttemptIds,
     /// The ages of the requests that have failed recently.
     ages: Mutex<RetryMemory<TxnAge>>,
+    running: duplicates::RunningRequests,
     waiting: Arc<Semaphore>,
     /// The places of read-only liveness transactions, which ordinary ones cannot take.
     liveness_waiting: Arc<Semaphore>,
@@ -107,6 +109,7 @@ impl TxnCoordinator {
                 maps,
                 names: AttemptIds::new(revisions),
                 ages: Mutex::default(),
+                running: duplicates::RunningRequests::default(),
                 waiting: Arc::new(Semaphore::new(WAITING_MAX)),
                 liveness_waiting: Arc::new(Semaphore::new(WAITING_MAX)),
                 driving: Arc::new(Semaphore::new(DRIVING_MAX)),

@@ -71,15 +71,21 @@ impl TxnCoordinator {
                 RequestQueue::Transaction.count_shed(ShedCause::Expired);
                 return job.caller.fail(Failure::Deadline { unknown: false });
             }
-            let id = write.id.unwrap_or_default();
-            let mut age = this.ages().remove(id).unwrap_or_default();
-            let end = this
-                .attempts(&write, prepare, &mut age, guess, job.deadline)
-                .await;
-            // The router may retry the request, for example after a participant's keys have moved.
-            if matches!(end, Some(AttemptOutcome::Failed(_))) {
-                this.ages().insert(id, age);
-            }
+            let end = match this.parts.running.turn(&write, job.deadline).await {
+                Ok(turn) => {
+                    let id = write.id.unwrap_or_default();
+                    let mut age = this.ages().remove(id).unwrap_or_default();
+                    let attempts = this.attempts(&write, prepare, &mut age, guess, job.deadline);
+                    let end = attempts.await;
+                    // The router may retry the request, for example after a participant's keys have moved.
+                    if matches!(end, Some(AttemptOutcome::Failed(_))) {
+                        this.ages().insert(id, age);
+                    }
+                    turn.finish(end.as_ref());
+                    end
+                }
+                Err(end) => Some(end),
+            };
             // A caller whose request was rejected as expired needs the current revision.
             let highest = this.parts.replica.published.view().highest;
             job.caller.at_least = job.caller.at_least.max(highest);

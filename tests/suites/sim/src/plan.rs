@@ -148,7 +148,7 @@ impl SimPlan {
     /// Adds the faults that a basic plan lacks, and randomizes the thresholds.
     pub(crate) fn extended(mut self) -> SimPlan {
         let mut random = fastrand::Rng::with_seed(self.seed ^ EXTENDED);
-        self.tuning = Tuning::draw(&mut random, self.groups);
+        self.tuning = Tuning::draw(&mut random);
         self.has_awkward_names = true;
         self.has_range_reads = self.seed % RANGE_READ_SEEDS == RANGE_READ_SEEDS - 1;
         let drawn = SimFaultKind::EXTENDED.into_iter();

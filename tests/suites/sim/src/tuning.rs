@@ -6,8 +6,6 @@ use caucus_placement::planner::PlannerLimits;
 
 /// The approximate size of a transaction's step in a log entry.
 const STEP_BYTES: usize = 256;
-/// A transaction with a key in each of this many groups has steps of at most that size.
-const STEP_GROUPS: u32 = 6;
 /// No workload fills a batch of this many writes for long.
 const AMPLE_BATCH_WRITES: usize = 64;
 
@@ -35,16 +33,12 @@ impl Default for Tuning {
 
 impl Tuning {
     /// Draws the options. Each keeps its default in half of all runs.
-    ///
-    /// A Prepare names all keys of its transaction, so the limit of a batch grows with the number of `groups`. A batch
-    /// would otherwise hold a single step of the widest transactions.
-    pub(crate) fn draw(random: &mut fastrand::Rng, groups: u32) -> Tuning {
+    pub(crate) fn draw(random: &mut fastrand::Rng) -> Tuning {
         let mut tuning = Tuning::default();
         let (shard, limits) = (&mut tuning.shard, &mut tuning.limits);
         let ms = Duration::from_millis;
         vary(random, &mut shard.batch_writes_max, &[4, 16]);
-        let least = (groups.div_ceil(STEP_GROUPS) as usize) << 10;
-        vary(random, &mut shard.batch_bytes_max, &[least, 4 * least]);
+        vary(random, &mut shard.batch_bytes_max, &[1 << 10, 4 << 10]);
         vary(random, &mut shard.entries_in_flight_max, &[1, 4]);
         vary(random, &mut shard.pipelined_writes_min, &[1, 2]);
         vary(random, &mut shard.pipelined_bytes_min, &[64, 1 << 10]);
