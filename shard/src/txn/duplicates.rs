@@ -17,7 +17,9 @@ use super::attempt::AttemptOutcome;
 
 /// The session, the sequence number, the stamp and the fingerprint of a request.
 type RequestIdentity = [u64; 4];
-type WaitingRetries = BTreeMap<RequestIdentity, Vec<oneshot::Sender<TxnDone>>>;
+/// Receives the result of a commit, and the cost of its reads.
+type WaitingRetry = oneshot::Sender<(TxnDone, u64)>;
+type WaitingRetries = BTreeMap<RequestIdentity, Vec<WaitingRetry>>;
 
 /// The requests that have a driver, each with its waiting retries. A retry holds a driver's permit, which bounds their number.
 #[derive(Default)]
@@ -31,12 +33,13 @@ impl RunningRequests {
         self.0.lock().expect("the mutex is not poisoned")
     }
 
-    /// Waits until the request has no other driver. Returns the outcome instead, if that driver commits or outlasts `deadline`.
+    /// Waits until the request has no other driver. Returns the outcome and its read cost instead, if that driver commits or
+    /// outlasts `deadline`.
     pub(super) async fn turn(
         &self,
         write: &Write,
         deadline: Instant,
-    ) -> Result<DriverTurn<'_>, AttemptOutcome> {
+    ) -> Result<DriverTurn<'_>, (AttemptOutcome, u64)> {
         let Some(id) = write.id.filter(|id| *id != RequestId::default()) else {
             return Ok(DriverTurn(self, None));
         };
@@ -55,28 +58,31 @@ impl RunningRequests {
                 }
             };
             match timeout_at(deadline, committed).await {
-                Ok(Ok(done)) => return Err(AttemptOutcome::Answer(done)),
+                Ok(Ok((done, cost))) => return Err((AttemptOutcome::Answer(done), cost)),
                 Ok(Err(_)) => {}
-                Err(_) => return Err(AttemptOutcome::Lost(Failure::Deadline { unknown: true })),
+                Err(_) => {
+                    return Err((AttemptOutcome::Lost(Failure::Deadline { unknown: true }), 0));
+                }
             }
         }
     }
 }
 
 impl DriverTurn<'_> {
-    /// Ends the turn. Only a commit is shared, because any other outcome may be outdated for a later retry.
-    pub(super) fn finish(mut self, end: Option<&AttemptOutcome>) {
+    /// Ends the turn. Only a commit with its results is shared, because any other outcome may be outdated for a later retry.
+    pub(super) fn finish(mut self, end: Option<&AttemptOutcome>, cost: u64) {
         let retries = self.release();
         if let Some(AttemptOutcome::Answer(done)) = end
             && done.problem.is_none()
+            && !done.forgotten
         {
             for retry in retries {
-                _ = retry.send(done.clone());
+                _ = retry.send((done.clone(), cost));
             }
         }
     }
 
-    fn release(&mut self) -> Vec<oneshot::Sender<TxnDone>> {
+    fn release(&mut self) -> Vec<WaitingRetry> {
         let identity = self.1.take();
         let retries = identity.and_then(|it| self.0.lock().remove(&it));
         retries.unwrap_or_default()
@@ -113,16 +119,16 @@ mod tests {
         let deadline = Instant::now() + Duration::from_secs(1);
         let retry_after = async |end| {
             let first = running.turn(&request, deadline).await.ok().unwrap();
-            let ends = async { first.finish(Some(&end)) };
+            let ends = async { first.finish(Some(&end), 9) };
             tokio::join!(biased; running.turn(&request, deadline), ends).0
         };
         let shared = retry_after(AttemptOutcome::Answer(TxnDone::default())).await;
-        assert!(matches!(shared, Err(AttemptOutcome::Answer(_))));
+        assert!(matches!(shared, Err((AttemptOutcome::Answer(_), 9))));
         let driving = retry_after(AttemptOutcome::Failed(Failure::Conflict)).await;
         assert!(driving.is_ok());
         assert!(running.turn(&write(7), deadline).await.is_ok());
         let late = running.turn(&request, deadline).await;
-        assert!(matches!(late, Err(AttemptOutcome::Lost(_))));
+        assert!(matches!(late, Err((AttemptOutcome::Lost(_), 0))));
         drop(driving);
         assert!(running.lock().is_empty());
     }

@@ -19,6 +19,7 @@ use caucus_planted as planted;
 use caucus_ring::FormatLevel;
 use caucus_state::WriteKeys;
 use caucus_state::txn;
+use caucus_sync::atomic::Ordering;
 use futures::future::join_all;
 use prost::Message;
 use tokio::time::{Instant, sleep};
@@ -71,8 +72,10 @@ impl TxnCoordinator {
                 RequestQueue::Transaction.count_shed(ShedCause::Expired);
                 return job.caller.fail(Failure::Deadline { unknown: false });
             }
-            let end = match this.parts.running.turn(&write, job.deadline).await {
-                Ok(turn) => {
+            let term = this.parts.replica.group.leadership().term;
+            let turn = pin!(this.parts.running.turn(&write, job.deadline));
+            let end = match this.while_leading(term, turn).await {
+                Ok(Ok(turn)) => {
                     let id = write.id.unwrap_or_default();
                     let mut age = this.ages().remove(id).unwrap_or_default();
                     let attempts = this.attempts(&write, prepare, &mut age, guess, job.deadline);
@@ -81,10 +84,18 @@ impl TxnCoordinator {
                     if matches!(end, Some(AttemptOutcome::Failed(_))) {
                         this.ages().insert(id, age);
                     }
-                    turn.finish(end.as_ref());
+                    let cost = this.scanned_bytes.as_ref();
+                    turn.finish(
+                        end.as_ref(),
+                        cost.map_or(0, |it| it.load(Ordering::Relaxed)),
+                    );
                     end
                 }
-                Err(end) => Some(end),
+                Ok(Err((end, cost))) => {
+                    job.caller.scanned_bytes += cost;
+                    Some(end)
+                }
+                Err(failure) => Some(AttemptOutcome::Failed(failure)),
             };
             // A caller whose request was rejected as expired needs the current revision.
             let highest = this.parts.replica.published.view().highest;
