@@ -11,8 +11,10 @@ PAGE = Path(__file__).parents[4] / "docs/use/python.md"
 
 def test_a_worker_gives_up_on_a_bad_message(client: Client) -> None:
     (example,) = re.findall(r"```python\n(.*?)```", PAGE.with_name("coordination.md").read_text(), re.DOTALL)
-    client.topics.create_consumer("jobs", "workers", shared=True)
-    client.topics.publish("jobs", "bad", "good")
+    # Other tests use the topic of the example on the same cluster.
+    example = example.replace('"jobs', '"retried-jobs')
+    client.topics.create_consumer("retried-jobs", "workers", shared=True)
+    client.topics.publish("retried-jobs", "bad", "good")
     seen = []
 
     def process(value: str) -> None:
@@ -23,7 +25,7 @@ def test_a_worker_gives_up_on_a_bad_message(client: Client) -> None:
     # The loop ends when the consumer stays empty.
     exec(example.replace("visible=60, wait=600", "visible=1, wait=2"), {"client": client, "process": process})  # noqa: S102
     assert sorted(seen) == ["bad"] * 3 + ["good"]
-    assert [message.value for message in client.topics.read("jobs-failed")] == ["bad"]
+    assert [message.value for message in client.topics.read("retried-jobs-failed")] == ["bad"]
 
 
 def test_the_examples_run(node: Cluster) -> None:
