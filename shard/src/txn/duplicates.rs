@@ -8,12 +8,13 @@ use std::collections::btree_map::Entry;
 use std::sync::MutexGuard;
 
 use caucus_api::Failure;
-use caucus_api::shard::{RequestId, TxnDone, Write};
+use caucus_api::shard::{RequestId, TxnDone};
 use caucus_sync::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::attempt::AttemptOutcome;
+use super::deferred::DrivenRequest;
 
 /// The session, the sequence number, the stamp and the fingerprint of a request.
 type RequestIdentity = [u64; 4];
@@ -37,10 +38,12 @@ impl RunningRequests {
     /// outlasts `deadline`.
     pub(super) async fn turn(
         &self,
-        write: &Write,
+        DrivenRequest { write, readers }: DrivenRequest<'_>,
         deadline: Instant,
     ) -> Result<DriverTurn<'_>, (AttemptOutcome, u64)> {
-        let Some(id) = write.id.filter(|id| *id != RequestId::default()) else {
+        // After a move, only the retry may know the group that can serve a deferred read.
+        let id = write.id.filter(|id| *id != RequestId::default());
+        let Some(id) = id.filter(|_| readers.is_empty()) else {
             return Ok(DriverTurn(self, None));
         };
         let identity = [id.session, id.sequence, id.stamp, write.fingerprint];
@@ -99,7 +102,16 @@ impl Drop for DriverTurn<'_> {
 mod tests {
     use std::time::Duration;
 
+    use caucus_api::shard::Write;
+
     use super::*;
+
+    fn driven(write: &Write) -> DrivenRequest<'_> {
+        DrivenRequest {
+            write,
+            readers: &[],
+        }
+    }
 
     fn write(fingerprint: u64) -> Write {
         let id = RequestId {
@@ -118,16 +130,16 @@ mod tests {
         let (running, request) = (RunningRequests::default(), write(0));
         let deadline = Instant::now() + Duration::from_secs(1);
         let retry_after = async |end| {
-            let first = running.turn(&request, deadline).await.ok().unwrap();
+            let first = running.turn(driven(&request), deadline).await.ok().unwrap();
             let ends = async { first.finish(Some(&end), 9) };
-            tokio::join!(biased; running.turn(&request, deadline), ends).0
+            tokio::join!(biased; running.turn(driven(&request), deadline), ends).0
         };
         let shared = retry_after(AttemptOutcome::Answer(TxnDone::default())).await;
         assert!(matches!(shared, Err((AttemptOutcome::Answer(_), 9))));
         let driving = retry_after(AttemptOutcome::Failed(Failure::Conflict)).await;
         assert!(driving.is_ok());
-        assert!(running.turn(&write(7), deadline).await.is_ok());
-        let late = running.turn(&request, deadline).await;
+        assert!(running.turn(driven(&write(7)), deadline).await.is_ok());
+        let late = running.turn(driven(&request), deadline).await;
         assert!(matches!(late, Err((AttemptOutcome::Lost(_), 0))));
         drop(driving);
         assert!(running.lock().is_empty());

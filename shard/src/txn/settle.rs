@@ -57,7 +57,7 @@ impl TxnCoordinator {
     pub(super) fn settle(
         &self,
         mut job: WriteJob,
-        (write, prepare): (Write, Prepare),
+        (write, mut prepare): (Write, Prepare),
         guess: bool,
     ) {
         let Ok(place) = self.parts.driving.clone().try_acquire_owned() else {
@@ -73,12 +73,17 @@ impl TxnCoordinator {
                 return job.caller.fail(Failure::Deadline { unknown: false });
             }
             let term = this.parts.replica.group.leadership().term;
-            let turn = pin!(this.parts.running.turn(&write, job.deadline));
+            let readers = this.take_readers(&write, &mut prepare);
+            let request = DrivenRequest {
+                write: &write,
+                readers: &readers,
+            };
+            let turn = pin!(this.parts.running.turn(request, job.deadline));
             let end = match this.while_leading(term, turn).await {
                 Ok(Ok(turn)) => {
                     let id = write.id.unwrap_or_default();
                     let mut age = this.ages().remove(id).unwrap_or_default();
-                    let attempts = this.attempts(&write, prepare, &mut age, guess, job.deadline);
+                    let attempts = this.attempts(request, prepare, &mut age, guess, job.deadline);
                     let end = attempts.await;
                     // The router may retry the request, for example after a participant's keys have moved.
                     if matches!(end, Some(AttemptOutcome::Failed(_))) {
@@ -112,17 +117,13 @@ impl TxnCoordinator {
     /// Retries a transaction until it no longer conflicts. Returns `None` if it is a no-op.
     async fn attempts(
         &self,
-        write: &Write,
-        mut prepare: Prepare,
+        request: DrivenRequest<'_>,
+        prepare: Prepare,
         age: &mut TxnAge,
         guess: bool,
         deadline: Instant,
     ) -> Option<AttemptOutcome> {
-        let readers = self.take_readers(write, &mut prepare);
-        let request = DrivenRequest {
-            write,
-            readers: &readers,
-        };
+        let DrivenRequest { write, readers } = request;
         if !readers.is_empty()
             && let Err(failure) = Box::pin(self.probe_readers(request, &prepare, deadline)).await
         {
