@@ -42,7 +42,8 @@ fn lose_synced_writes(site: &mut Site) {
 /// Stops the victim with a corrupt block that holds only values, which a starting node does not read. `first` is the
 /// number of the first value, and must be unused.
 fn stop_with_corrupt_table(site: &mut Site, first: u64) {
-    for number in first..first + 20 {
+    // A block holds ten values, so the middle one of thirty shares its block with no other kind of record.
+    for number in first..first + 30 {
         site.run(&format!(
             "kv put /rot/a/{number} {}",
             incompressible(number)
@@ -53,7 +54,7 @@ fn stop_with_corrupt_table(site: &mut Site, first: u64) {
     site.stop(VICTIM);
     restart(site);
     site.stop(VICTIM);
-    corrupt_value(&site.data_dir(VICTIM), &incompressible(first + 10));
+    corrupt_value(&site.data_dir(VICTIM), &incompressible(first + 15));
 }
 
 /// Like `stop_with_corrupt_table`, but also restarts the victim.
@@ -98,7 +99,7 @@ fn three_nodes_repair_quarantined_replicas_and_one_corrupt_store_automatically()
     assert!(record.exists());
     site.kill(1);
     await_value(&site, "/rot/a/key", "kept");
-    await_value(&site, "/rot/a/110", &incompressible(110));
+    await_value(&site, "/rot/a/115", &incompressible(115));
     site.spawn(1);
     site.await_ready(1);
 
