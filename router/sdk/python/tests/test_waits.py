@@ -85,9 +85,10 @@ async def test_a_fetch_leaves_a_silent_connection(client: AsyncClient, proxy: Pr
 async def test_a_fetch_ends_after_its_whole_wait(client: AsyncClient, proxy: Proxy) -> None:
     await client.topics.create_consumer("idle", "pool", shared=True)
     started = asyncio.get_running_loop().time()
-    before = await client.put("idle", 1)
+    before = [record async for record in client.items("/@topic/idle/")]
     assert await client.topics.fetch("idle", "pool", "member", wait=1.2) == []
-    assert await client.put("idle", 2) == before + 1, "an empty fetch writes nothing"
+    after = [record async for record in client.items("/@topic/idle/")]
+    assert before and after == before, "an empty fetch writes nothing"
     assert asyncio.get_running_loop().time() - started > 1.1
 
 
