@@ -88,8 +88,11 @@ impl Places {
                 still_read: BTreeSet::new(),
             }),
         };
-        this.sweep()?;
-        Ok(this)
+        match this.sweep() {
+            // A compaction that has reached a corrupt block fails all writes. The node must still start, to be repaired.
+            Err(error) if error.is_corruption() => Ok(this),
+            swept => swept.map(|()| this),
+        }
     }
 
     /// Removes unreferenced storage, such as unfinished snapshots and replaced states.

@@ -72,6 +72,18 @@ fn unreferenced_storage_is_removed_at_open() {
 }
 
 #[test]
+fn a_store_that_rejects_writes_as_corrupt_still_opens() {
+    let engine = MemoryEngine::new();
+    let places = open(&engine);
+    let (replica, orphan) = (places.of(1, 1).unwrap(), places.allocate().unwrap());
+    fill(&engine, orphan);
+    let context = "block checksum mismatch".to_owned();
+    engine.fail_next_write(caucus_engine::Error::Corruption { context });
+    assert_eq!(open(&engine).of(1, 1).unwrap(), replica);
+    assert_eq!(keys_of(&engine, orphan), 3);
+}
+
+#[test]
 fn a_wiped_replica_leaves_nothing_and_gets_new_ids() {
     let engine = MemoryEngine::new();
     let places = open(&engine);
