@@ -214,8 +214,8 @@ pub(crate) async fn start_first(context: &NodeContext) -> Result<Option<Arc<Plac
         return Ok(None);
     }
     match start(context, replica, &context.shutdown).await {
-        // The other members continue without a corrupt replica and rebuild it, and the local data groups keep running.
-        Err(error) if !host.corrupt_replicas().is_empty() && registration.knows_other_nodes() => {
+        // The other members continue without such a replica and rebuild it, and the local data groups keep running.
+        Err(error) if host.has_bad_data(GROUP, replica) && registration.knows_other_nodes() => {
             tracing::error!(%error, "failed to start the placement replica");
             Ok(None)
         }

@@ -44,6 +44,16 @@ impl Host {
         all.get(&id).is_some_and(ReadErrors::are_recent)
     }
 
+    /// Returns whether the last start of a replica has failed because its data is corrupt or unreadable.
+    pub fn has_bad_data(&self, group: u32, replica: u64) -> bool {
+        let id = (group, replica);
+        let is_unreadable = self
+            .read_errors()
+            .get(&id)
+            .is_some_and(ReadErrors::are_recent);
+        is_unreadable || self.failed_starts().contains_key(&id)
+    }
+
     /// Returns the replicas with a lasting read error. Unlike the [`Host::corrupt_replicas`], they keep running or restarting,
     /// because their data may be intact, and may be the last copy.
     ///

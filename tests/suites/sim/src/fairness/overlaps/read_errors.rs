@@ -88,14 +88,21 @@ impl UnreadableCase {
         Ok(())
     }
 
-    /// Makes the state of the victim's replica unreadable, and returns whether the cluster removes that replica.
-    fn fail_replica(&mut self) -> OverlapResult<bool> {
+    /// Makes the state of the victim's replica unreadable, and returns that replica.
+    fn break_replica(&self) -> OverlapResult<ReplicaId> {
         let replica = self.replica()?.ok_or("the victim has no replica")?;
         let replicas = self.process(self.victim)?.replicas;
         let running = replicas.group(self.group.0, replica.0);
         let storage = running.ok_or("the replica has stopped")?.view().storage();
         let engine = &self.run.world.hosts[self.victim].engine;
         engine.fail_reads(Space::State, keys::prefix_range(storage));
+        Ok(replica)
+    }
+
+    /// Breaks the victim's replica, and returns whether the cluster removes it.
+    fn fail_replica(&mut self) -> OverlapResult<bool> {
+        let replica = self.break_replica()?;
+        let replicas = self.process(self.victim)?.replicas;
         let start = self.run.world.now;
         while self.replica()? == Some(replica) {
             if self.run.world.now >= start + REMOVAL_BOUND {
@@ -143,4 +150,21 @@ fn an_unreadable_replica_stays_without_auto_rebuild_but_stops_leading() -> Overl
     let leader = case.run.world.leaders.newest(case.group.0);
     assert!(leader.is_some_and(|(_, host)| host != case.victim));
     Ok(())
+}
+
+#[test]
+fn a_node_starts_with_an_unreadable_placement_replica_and_rebuilds_it() -> OverlapResult {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut case = UnreadableCase::start(true)?;
+    case.group = GroupId::PLACEMENT;
+    let leader = case.run.world.leaders.newest(case.group.0);
+    (_, case.victim) = leader.ok_or("the placement group has no leader")?;
+    let (node, replica) = (case.process(case.victim)?.node, case.break_replica()?);
+    case.run.world.hosts[case.victim].restart(false, u64::MAX);
+    case.run.world.wait(LASTING_AFTER, |_| false);
+    case.run.until_map("a new replica", |map| {
+        let current = map.placement().replica_on(node);
+        current.is_some_and(|it| it.id != replica)
+    })?;
+    case.await_rebuild()
 }
