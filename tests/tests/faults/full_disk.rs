@@ -35,7 +35,8 @@ fn full_disk_rejects_writes_and_serves_other_requests() {
     let mut client = cluster.client(1);
     kv::put(&mut client, "/kept/a", &json!("here before"));
 
-    let mut written = fill(&mut client, 0);
+    // A follower that falls behind the log has no room for a snapshot, and would not be ready after the restart below.
+    let mut written = fill(&mut client, 0, |number| await_replicas(&cluster, number));
     assert!(written > 10, "full after {written} writes");
     check(&cluster, written);
 
@@ -45,7 +46,9 @@ fn full_disk_rejects_writes_and_serves_other_requests() {
     }
     let refused = written;
     let goes_on = await_room(&mut client, refused);
-    written = fill(&mut client, goes_on);
+    written = fill(&mut client, goes_on, |number| {
+        await_replicas(&cluster, number)
+    });
     assert!(written > goes_on + 10, "full after {written} writes");
     check(&cluster, written);
 
@@ -90,13 +93,24 @@ fn check(cluster: &DevCluster, written: u64) {
     }
 }
 
-/// Writes keys, starting at number `from`, until the cluster reports that it is full. Returns the number of the
-/// rejected key.
-fn fill(client: &mut Client, from: u64) -> u64 {
+/// Waits until the replica on every node has applied the write of a key.
+fn await_replicas(cluster: &DevCluster, number: u64) {
+    let target = format!("{}?consistency=serializable", kv::path(&filler(number)));
+    for node in cluster.nodes() {
+        let mut client = cluster.client(node);
+        wait_until("a replica to apply the write", LIMIT, || {
+            client.get(&target).status == 200
+        });
+    }
+}
+
+/// Writes keys, starting at number `from`, until the cluster reports that it is full. Calls `written` with the number of
+/// each accepted key, and returns the number of the rejected key.
+fn fill(client: &mut Client, from: u64, written: impl Fn(u64)) -> u64 {
     for number in from..from + 2000 {
         let answer = settled(|| put(client, number));
         match answer.status {
-            200 | 201 => {}
+            200 | 201 => written(number),
             507 => {
                 assert_eq!(answer.problem_code(), "no_space");
                 assert_eq!(answer.json()["outcome"], "not_applied");
@@ -286,7 +300,7 @@ fn writes_succeed_with_one_full_disk_of_three() {
     let next = await_room(&mut client, 96);
 
     leave_free(&cluster, full, 20 * MIB);
-    let refused = fill(&mut client, next);
+    let refused = fill(&mut client, next, drop);
     let nodes = format!("nodes {}, {};", full.min(second), full.max(second));
     let detail = settled(|| put(&mut client, refused)).text();
     assert!(
