@@ -467,7 +467,8 @@ impl Frontend {
         lease: &LeaseStatus,
         deadline: Instant,
     ) -> Result<Vec<Bytes>, Error> {
-        match self.shared.router.lease_keys(lease, deadline).await {
+        let router = &self.shared.router;
+        match router.possible_lease_keys(lease, deadline).await {
             Ok(keys) => Ok(keys.into_iter().filter(|key| !is_index_key(key)).collect()),
             Err(LeaseError::NotFound | LeaseError::Exists) => Ok(Vec::new()),
             Err(LeaseError::Store(error)) => Err(error),

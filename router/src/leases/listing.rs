@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use caucus_api::range::successor;
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{AttachedTo, LeaseCall, LeaseIds, LeaseNow, Leases, Unit};
+use caucus_api::shard::{Attached, AttachedTo, LeaseCall, LeaseIds, LeaseNow, Leases, Unit};
 use caucus_api::{ReplyBody, RequestBody};
-use caucus_ring::{GroupId, Ring, VnodeSet};
+use caucus_ring::{GroupId, Revision, Ring, VnodeSet};
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
@@ -92,64 +92,90 @@ impl Router {
     }
 
     /// Returns the keys attached to a lease, in ascending order.
-    ///
-    /// At the lookup of the lease, each key was in one of its groups. The key stays there until that group's next departure.
     pub async fn lease_keys(
         &self,
         lease: &LeaseStatus,
         deadline: Instant,
     ) -> Result<Vec<Bytes>, LeaseError> {
-        let (mut groups, mut mark) = (lease.groups.clone(), lease.mark);
-        loop {
-            let mut calls = Vec::new();
-            for group in &groups {
-                calls.push(self.keys_in(GroupId(*group), lease.id, deadline));
+        let mut keys = self.attached_keys(lease, deadline).await?;
+        // The new owner of a frozen key may already have deleted it.
+        let frozen = Vec::from_iter(keys.iter().filter(|it| *it.1).map(|it| it.0.clone()));
+        for some in frozen.chunks(KEYS_PAGE as usize) {
+            let get = |key: &Bytes| self.get(key.clone(), true, Revision(0), deadline);
+            let reads = try_join_all(some.iter().map(get)).await?;
+            for (key, read) in some.iter().zip(reads) {
+                if read.record.is_none_or(|record| record.lease != lease.id) {
+                    keys.remove(key);
+                }
             }
-            let parts = try_join_all(calls).await?;
-            let (mut keys, mut is_complete) = (Vec::new(), true);
-            for (group, (part, left)) in groups.into_iter().zip(parts) {
-                keys.extend(part);
-                is_complete &= self.shared.departures.record(GroupId(group), left) <= mark;
-            }
-            keys.sort_unstable();
-            keys.dedup();
-            if is_complete {
-                return Ok(keys);
-            }
-            (groups, mark) = match Box::pin(self.lease(lease.id, deadline)).await {
-                Ok(now) if now.grant == lease.grant => (now.groups, now.mark),
-                // The lease has ended, so a missed key no longer exists.
-                Ok(_) | Err(LeaseError::NotFound) => return Ok(keys),
-                Err(error) => return Err(error),
-            };
         }
+        Ok(keys.into_keys().collect())
     }
 
-    /// Returns a lease's keys in one group, and the group's last departure as of the last page.
-    async fn keys_in(
+    /// Like [`Router::lease_keys`], but does not wait for a move, and can include a key that was deleted just after its move.
+    pub async fn possible_lease_keys(
+        &self,
+        lease: &LeaseStatus,
+        deadline: Instant,
+    ) -> Result<Vec<Bytes>, LeaseError> {
+        let keys = self.attached_keys(lease, deadline).await?;
+        Ok(keys.into_keys().collect())
+    }
+
+    /// Returns the keys that the groups list for a lease, each with whether a move has frozen it.
+    ///
+    /// At the lookup of the lease, each key was in one of its groups. The key stays there until that group's next departure.
+    /// After a departure, the listing looks the lease up again, and resumes at the first key that some group had not passed.
+    async fn attached_keys(
+        &self,
+        lease: &LeaseStatus,
+        deadline: Instant,
+    ) -> Result<BTreeMap<Bytes, bool>, LeaseError> {
+        let (mut keys, mut mark) = (BTreeMap::new(), lease.mark);
+        let mut starts = Vec::from_iter(lease.groups.iter().map(|it| (*it, Bytes::new())));
+        while let Some(lowest) = starts.iter().map(|(_, start)| start).min().cloned() {
+            let read = |(group, start)| self.page_in(GroupId(group), lease.id, start, deadline);
+            let pages = try_join_all(starts.drain(..).map(read)).await?;
+            let mut has_gap = false;
+            for (group, page) in pages {
+                has_gap |= self.shared.departures.record(group, page.left) > mark;
+                let last = page.keys.last().filter(|_| page.more);
+                starts.extend(last.map(|last| (group.0, successor(&last.key))));
+                keys.extend(page.keys.into_iter().map(|it| (it.key, it.is_frozen)));
+            }
+            if has_gap {
+                let now = match Box::pin(self.lease(lease.id, deadline)).await {
+                    Ok(now) if now.grant == lease.grant => now,
+                    // The lease has ended, so a missed key no longer exists.
+                    Ok(_) | Err(LeaseError::NotFound) => break,
+                    Err(error) => return Err(error),
+                };
+                starts = Vec::from_iter(now.groups.iter().map(|it| (*it, lowest.clone())));
+                mark = now.mark;
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Returns a page of a lease's keys in one group.
+    async fn page_in(
         &self,
         group: GroupId,
         id: u64,
+        start: Bytes,
         deadline: Instant,
-    ) -> Result<(Vec<Bytes>, u64), Error> {
-        let (mut keys, mut start) = (Vec::<Bytes>::new(), Bytes::new());
-        loop {
-            let call = Call::Attached(AttachedTo {
-                id,
-                start,
-                limit: KEYS_PAGE,
-            });
-            let page = match self.call_unless_removed(group, call, deadline).await? {
-                Some(ReplyBody::Attached(page)) => page,
-                Some(_) => return Err(unexpected_reply(Outcome::Read)),
-                None => return Ok((keys, REMOVED)),
-            };
-            keys.extend(page.keys.into_iter().map(|attached| attached.key));
-            match keys.last().filter(|_| page.more) {
-                Some(last) => start = successor(last),
-                None => return Ok((keys, page.left)),
-            }
-        }
+    ) -> Result<(GroupId, Attached), Error> {
+        let limit = KEYS_PAGE;
+        let call = Call::Attached(AttachedTo { id, start, limit });
+        let page = match self.call_unless_removed(group, call, deadline).await? {
+            Some(ReplyBody::Attached(page)) => page,
+            Some(_) => return Err(unexpected_reply(Outcome::Read)),
+            None => Attached {
+                left: REMOVED,
+                ..Attached::default()
+            },
+        };
+        Ok((group, page))
     }
 
     /// Sends a read to a group. Returns `None` if the group has been removed.

@@ -253,9 +253,10 @@ impl Lessor {
         loop {
             // The page limit does not bound the scan, because the scan skips the copies of a move.
             let (replica, request) = (self.replica.clone(), request.clone());
+            let marks_frozen = self.txns.supports(FormatLevel::Release0_6);
             let reading = self.replica.blocking(move |_| {
                 let view = replica.published.view();
-                Self::attached(&view, &request).map(|page| (view, page))
+                Self::attached(&view, &request, marks_frozen).map(|page| (view, page))
             });
             let (view, page) = reading.await??;
             // A promotion reads the keys, and must not wait for a batch that its own driver has staged.
@@ -275,7 +276,11 @@ impl Lessor {
         }
     }
 
-    fn attached(view: &ReplicaView, request: &AttachedTo) -> Result<Attached, Failure> {
+    fn attached(
+        view: &ReplicaView,
+        request: &AttachedTo,
+        marks_frozen: bool,
+    ) -> Result<Attached, Failure> {
         let limit = (request.limit as usize).clamp(1, limits::PAGE_KEYS_MAX);
         if view.locks.holds(caucus_state::COPY_LOCK) {
             return Err(following());
@@ -291,11 +296,14 @@ impl Lessor {
             if !view.holds(key) && !view.is_following {
                 return Ok(None);
             }
-            let stored = versions::find(reader, storage, routing.vnode(key), key, ReadAt::Now)?;
+            let vnode = routing.vnode(key);
+            let mut frozen = view.moves.frozen.values();
+            let stored = versions::find(reader, storage, vnode, key, ReadAt::Now)?;
             let attached = stored.filter(|stored| stored.record.lease == request.id);
             Ok(attached.map(|stored| AttachedKey {
                 key: Bytes::copy_from_slice(key),
                 lease_grant: stored.record.lease_grant,
+                is_frozen: marks_frozen && frozen.any(|keys| keys.contains(vnode, key)),
             }))
         };
         let from = (request.id, &request.start[..]);

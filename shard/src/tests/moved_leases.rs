@@ -204,3 +204,29 @@ async fn a_revocation_that_follows_another_begin_reports_a_missing_lease() {
     }
     cluster.end().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_group_marks_its_frozen_keys_from_format_level_14() {
+    for level in [FormatLevel::Release0_5, FormatLevel::Release0_6] {
+        let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
+        let (id, keys) = (cluster.lease_id(1, 0), [cluster.key(1, 0)]);
+        cluster.grant_with_keys(id, &keys).await;
+        let take = Some(move_call::Call::Take(1));
+        cluster
+            .reach
+            .gate(move |_, body| !matches!(body, RequestBody::Move(it) if it.call == take));
+        cluster.start_move(1, &keys[0]);
+        let source = cluster.nodes[&1].shard.published(1);
+        until("the freeze", || !source.view().moves.frozen.is_empty()).await;
+        let call = Call::Attached(AttachedTo {
+            id,
+            ..AttachedTo::default()
+        });
+        let ReplyBody::Attached(page) = cluster.call_lessor(1, call, NoOpMode::Execute).await
+        else {
+            panic!("unexpected response");
+        };
+        assert_eq!(page.keys[0].is_frozen, level == FormatLevel::Release0_6);
+        cluster.end().await;
+    }
+}
