@@ -167,8 +167,8 @@ impl Connector {
         let identity = files.identity.clone().map(|one| [one.cert, one.key]);
         let all = identity.into_iter().flatten();
         let all = all.chain(files.ca.clone()).chain(files.revoked.clone());
-        let make = move || {
-            let mut config = files.config()?;
+        let make = move |load: FileLoader<'_>| {
+            let mut config = files.config_from(load)?;
             config.alpn_protocols.clone_from(&protocols);
             Ok(config)
         };
@@ -182,7 +182,7 @@ impl Connector {
         let mut config = pem.config()?;
         config.alpn_protocols = protocols;
         Ok(Connector {
-            config: Reloading::new(Vec::new(), Box::new(move || Ok(config.clone())))?,
+            config: Reloading::new(Vec::new(), Box::new(move |_| Ok(config.clone())))?,
         })
     }
 

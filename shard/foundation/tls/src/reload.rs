@@ -1,7 +1,9 @@
 //! A value built from files, and rebuilt when they change.
 
+use std::collections::BTreeMap;
+use std::io;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -9,6 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::Error;
+use crate::files::{FileLoader, from_disk};
 
 /// The minimum interval between checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,14 +29,35 @@ pub fn on_reload_failure(hook: fn()) {
     FAILURE_HOOK.get_or_init(|| hook);
 }
 
-type Make<T> = Box<dyn Fn() -> Result<T, Error> + Send + Sync>;
+type Make<T> = Box<dyn Fn(FileLoader<'_>) -> Result<T, Error> + Send + Sync>;
 /// The inode, modification time and size of a file, or `None` if its metadata cannot be read.
 type Stamp = Option<(u64, i64, i64, u64)>;
 
 pub(crate) struct Reloading<T> {
+    /// The files that can change, which excludes pipes.
     files: Vec<PathBuf>,
+    pipes: Pipes,
     make: Make<T>,
     state: Mutex<State<T>>,
+}
+
+/// The contents of each pipe that has been read. A second read of a pipe would be empty, or wait for another writer.
+#[derive(Default)]
+struct Pipes(Mutex<BTreeMap<PathBuf, Vec<u8>>>);
+
+impl Pipes {
+    /// The [`FileLoader`] that reads a pipe only once.
+    fn load(&self, file: &Path) -> io::Result<Vec<u8>> {
+        let mut pipes = self.0.lock().expect("the mutex is not poisoned");
+        if is_pipe(file) && !pipes.contains_key(file) {
+            pipes.insert(file.to_owned(), from_disk(file)?);
+        }
+        pipes.get(file).cloned().map_or_else(|| from_disk(file), Ok)
+    }
+}
+
+fn is_pipe(file: &Path) -> bool {
+    file.metadata().is_ok_and(|it| it.file_type().is_fifo())
 }
 
 struct State<T> {
@@ -48,22 +72,20 @@ struct State<T> {
 
 impl<T> Reloading<T> {
     pub(crate) fn new(mut files: Vec<PathBuf>, make: Make<T>) -> Result<Reloading<T>, Error> {
-        // A second read of a pipe would wait for another writer.
-        let is_pipe = |file: &PathBuf| file.metadata().is_ok_and(|it| it.file_type().is_fifo());
-        if files.iter().any(is_pipe) {
-            files.clear();
-        }
+        files.retain(|file| !is_pipe(file));
+        let pipes = Pipes::default();
         // Take the stamps before reading, so that a concurrent change triggers a reload.
         let of = stamps(&files);
         let state = State {
             requests: RELOAD_REQUESTS.load(Ordering::Relaxed),
-            made: Arc::new(make()?),
+            made: Arc::new(make(&|file| pipes.load(file))?),
             of,
             has_failed: false,
             checked_at: Instant::now(),
         };
         Ok(Reloading {
             files,
+            pipes,
             make,
             state: Mutex::new(state),
         })
@@ -80,7 +102,7 @@ impl<T> Reloading<T> {
             let has_changed = (is_requested && !self.files.is_empty()) || now != state.of;
             if has_changed || state.has_failed {
                 state.of = now;
-                let made = (self.make)();
+                let made = (self.make)(&|file| self.pipes.load(file));
                 state.has_failed = made.is_err();
                 match made {
                     Ok(made) => {
@@ -131,7 +153,7 @@ mod tests {
         let file = directory.path().join("cert");
         let failure = Err(Error::of(&file, "permission denied"));
         let results = Mutex::new(vec![Ok(2), failure, Ok(1)]);
-        let make = Box::new(move || results.lock().unwrap().pop().unwrap());
+        let make: Make<u8> = Box::new(move |_| results.lock().unwrap().pop().unwrap());
         let value = Reloading::<u8>::new(vec![file.clone()], make).unwrap();
         std::fs::write(&file, "changed").unwrap();
         for expected in [1, 2, 2] {

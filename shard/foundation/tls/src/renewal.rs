@@ -10,7 +10,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
 use crate::client::{builder, system_roots};
-use crate::files::{FileLoader, from_disk};
+use crate::files::FileLoader;
 use crate::reload::Reloading;
 use crate::{ClientFiles, Error, verifier};
 
@@ -59,7 +59,7 @@ fn reloading<T: 'static>(
         .filter(|it| it.is_dir())
         .unwrap_or_default();
     let files = files.iter().map(|file| directory.join(file)).collect();
-    let make = move || read(&|file: &Path| from_disk(&directory.join(file)));
+    let make = move |load: FileLoader<'_>| read(&|file: &Path| load(&directory.join(file)));
     Reloading::new(files, Box::new(make))
 }
 

@@ -13,18 +13,16 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certific
 
 use crate::Error;
 use crate::certificate::names_issuer;
-use crate::files::{all, from_disk};
+use crate::files::{FileLoader, all};
 
 /// The revoked serial numbers by issuer name, both in DER.
 #[derive(Debug, Default)]
 pub(crate) struct Revoked(HashMap<Vec<u8>, HashSet<Vec<u8>>>);
 
 impl Revoked {
-    pub(crate) fn read(file: &Path) -> Result<Revoked, Error> {
+    pub(crate) fn read(file: &Path, load: FileLoader<'_>) -> Result<Revoked, Error> {
         let mut revoked = Revoked::default();
-        for der in
-            all::<CertificateRevocationListDer<'static>>(file, "revocation list", &from_disk)?
-        {
+        for der in all::<CertificateRevocationListDer<'static>>(file, "revocation list", load)? {
             let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| {
                 Error::of(
                     file,

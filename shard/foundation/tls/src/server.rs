@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use crate::files::{from_disk, provider};
+use crate::files::{FileLoader, provider};
 use crate::reload::Reloading;
 use crate::{Error, Identity, LogBudget, certificate, root_cause, verifier};
 
@@ -51,7 +51,7 @@ struct LoadedServerConfig {
 }
 
 impl ServerFiles {
-    fn presented(&self) -> Result<LoadedServerConfig, Error> {
+    fn presented(&self, load: FileLoader<'_>) -> Result<LoadedServerConfig, Error> {
         let versions: &[_] = match self.oldest {
             Version::Tls12 => &[&TLS13, &TLS12],
             Version::Tls13 => &[&TLS13],
@@ -63,11 +63,11 @@ impl ServerFiles {
         let builder = match &self.client_ca {
             None => builder.with_no_client_auth(),
             Some(ca) => {
-                let verifier = verifier::of_clients(ca, self.revoked.as_deref())?;
+                let verifier = verifier::of_clients(ca, self.revoked.as_deref(), load)?;
                 builder.with_client_cert_verifier(verifier)
             }
         };
-        let certified = self.identity.read(&from_disk)?;
+        let certified = self.identity.read(load)?;
         let expires_at = certificate::expires_at(&certified.cert[0]);
         let expires_at =
             expires_at.map_err(|_| Error::of(cert, "the certificate is not valid X.509"))?;
@@ -114,7 +114,7 @@ impl Acceptor {
             refusals: LogBudget::default(),
             presented: Reloading::new(
                 all.into_iter().flatten().collect(),
-                Box::new(move || files.presented()),
+                Box::new(move |load| files.presented(load)),
             )?,
         })
     }

@@ -14,7 +14,7 @@ use rustls::{
 use x509_parser::prelude::{ExtendedKeyUsage, FromDer as _, X509Certificate};
 
 use crate::Error;
-use crate::files::{FileLoader, certificates, from_disk, provider};
+use crate::files::{FileLoader, certificates, provider};
 use crate::revocation::Revoked;
 
 const INVALID_CA: &str = "the file contains a certificate that is not valid X.509";
@@ -34,7 +34,8 @@ impl Trust {
         load: FileLoader<'_>,
     ) -> Result<(Trust, Arc<RootCertStore>), Error> {
         let all = certificates(ca, load)?;
-        let revoked = crl.map(Revoked::read).transpose()?.unwrap_or_default();
+        let revoked = crl.map(|file| Revoked::read(file, load));
+        let revoked = revoked.transpose()?.unwrap_or_default();
         let store = |certs: &[CertificateDer<'static>]| {
             let mut roots = RootCertStore::empty();
             for cert in certs {
@@ -104,8 +105,9 @@ struct Verifier<V: ?Sized> {
 pub(crate) fn of_clients(
     ca: &Path,
     crl: Option<&Path>,
+    load: FileLoader<'_>,
 ) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-    let (trust, roots) = Trust::read(ca, crl, &from_disk)?;
+    let (trust, roots) = Trust::read(ca, crl, load)?;
     let inner = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
     let inner = inner.map_err(|_| Error::of(ca, INVALID_CA))?;
     Ok(Arc::new(Verifier { trust, inner }))

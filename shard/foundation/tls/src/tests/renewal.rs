@@ -52,14 +52,22 @@ async fn clients_use_renewed_files_and_ignore_incomplete_ones() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pipe_is_read_only_once() {
+async fn other_files_are_reloaded_with_the_first_contents_of_a_pipe() {
     let directory = tempfile::tempdir().unwrap();
-    let (reader, _writer) = std::io::pipe().unwrap();
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    std::io::Write::write_all(&mut writer, b"key ").unwrap();
+    drop(writer);
     let key = format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&reader));
     let cert = directory.path().join("cert");
-    let value = Reloading::new(vec![cert.clone(), key.into()], Box::new(|| Ok(0))).unwrap();
-    let first = value.get();
+    fs::write(&cert, "first").unwrap();
+    let files = [key.into(), cert.clone()];
+    let value = Reloading::new(
+        files.to_vec(),
+        Box::new(move |load| Ok(files.each_ref().map(|it| load(it).unwrap()).concat())),
+    );
+    let value = value.unwrap();
+    assert_eq!(*value.get(), b"key first");
     fs::write(cert, "changed").unwrap();
     tokio::time::advance(Duration::from_secs(1)).await;
-    assert!(Arc::ptr_eq(&first, &value.get()));
+    assert_eq!(*value.get(), b"key changed");
 }

@@ -40,7 +40,9 @@ impl Config {
         warnings.extend(self.stray_characters());
         warnings.extend(self.unused_settings());
         warnings.extend(self.tls.pipes().into_iter().map(|field| {
-            format!("{field}: the file is a pipe, so its port reloads neither certificates nor revocation lists")
+            format!(
+                "{field}: the file is a pipe, so the node reads it only once and never reloads it"
+            )
         }));
         let authority = self.traces.endpoint.split('/').nth(2);
         if authority.is_some_and(|it| it.contains('@')) {
