@@ -236,7 +236,7 @@ impl PlacementClient {
         }
     }
 
-    /// Sends one step of a group recovery to a node, without retries.
+    /// Sends one step of a group recovery to whichever node is at `addr`, without retries.
     pub async fn call_recovery(
         &self,
         addr: &str,
@@ -244,7 +244,7 @@ impl PlacementClient {
         limit: Duration,
     ) -> Result<RecoveryResponse, String> {
         let peer = self.shared.peers.peer(addr);
-        let called = peer.call(Service::Recovery, request.encode_to_vec().into(), limit);
+        let called = peer.call_any_node(Service::Recovery, request.encode_to_vec().into(), limit);
         let response = called.await.map_err(|error| error.to_string())?;
         RecoveryResponse::decode(response).map_err(|error| error.to_string())
     }
@@ -338,6 +338,9 @@ impl PlacementClient {
                     PlacementAttempt::Final(error) => return Err(error),
                     PlacementAttempt::NotLeader { leader } => {
                         search.last = format!("{addr} is not the leader");
+                        if leader.as_ref() == Some(addr) {
+                            self.reconnect_without_map(addr);
+                        }
                         if detours > 0 {
                             named = leader.filter(|leader| leader != addr);
                             detours -= 1;
@@ -373,6 +376,14 @@ impl PlacementClient {
         }
     }
 
+    /// Closes the link to an address that redirects to itself, because it may lead to the wrong node. A node with a map
+    /// checks the recipients of its links instead.
+    fn reconnect_without_map(&self, addr: &str) {
+        if self.known().mapped == 0 {
+            self.shared.peers.peer(addr).close_lane();
+        }
+    }
+
     async fn send_once(
         &self,
         addr: &str,
@@ -384,6 +395,10 @@ impl PlacementClient {
             return PlacementAttempt::Retry(peer.timed_out().to_string());
         }
         let called = match limit {
+            AttemptLimit::Timeout(limit) if self.shared.seeds.iter().any(|seed| seed == addr) => {
+                peer.call_any_node(Service::Placement, request_body, limit)
+                    .await
+            }
             AttemptLimit::Timeout(limit) => {
                 peer.call(Service::Placement, request_body, limit).await
             }

@@ -80,6 +80,22 @@ async fn client_follows_redirects_and_caches_the_leader() {
 }
 
 #[tokio::test]
+async fn a_client_without_a_map_reconnects_to_an_address_that_redirects_to_itself() {
+    for has_map in [false, true] {
+        let mut server = Server::start().await;
+        let client = client(&[&server]);
+        client.learn(has_map.then_some(server.addr.as_str()).into_iter());
+        let pending = spawn_call(&client);
+        let (first, question) = server.next().await;
+        answer(&first, &question, error(Code::NotLeader, &server.addr));
+        let (second, question) = server.next().await;
+        answer(&second, &question, last_granted(5));
+        assert_eq!(pending.await.unwrap(), Ok(last_granted(5)));
+        assert_eq!(first.id() == second.id(), has_map);
+    }
+}
+
+#[tokio::test]
 async fn redirects_prefer_replicas_and_never_name_the_node_itself() {
     let client = PlacementClient::new(peers(), vec!["own".to_owned(), "seed".to_owned()]);
     let targets = || [0, 1, 2].map(|turn| client.redirect_target("own", turn).unwrap());

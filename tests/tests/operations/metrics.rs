@@ -64,6 +64,7 @@ const FAMILIES: [(&str, &str); 63] = [
     ("caucus_peer_sent_bytes_total", "counter"),
     ("caucus_peer_received_bytes_total", "counter"),
     ("caucus_peer_connect_seconds", "histogram"),
+    ("caucus_peer_wrong_recipients_total", "counter"),
     // The node.
     ("caucus_build_info", "gauge"),
     ("caucus_node_time_seconds", "gauge"),

@@ -24,7 +24,7 @@ use crate::last_known::LastKnown;
 use crate::placement::{OwnPlacement, PlacementProxy};
 use crate::registration::Registration;
 use crate::serving::ServingRoles;
-use crate::{Error, NodeHooks, NodeParts, NodeSettings, ReportedState};
+use crate::{Error, NodeHooks, NodeParts, NodeSettings, ReportedState, topology};
 
 /// The components that the services of a node share. None of them refers back to the context.
 pub(crate) struct NodeContext {
@@ -68,6 +68,7 @@ impl NodeContext {
         let node = settings.node.map(NonZeroU32::get);
         let hello = Hello::new(&settings.cluster_name, node.unwrap_or(0));
         let peers = Peers::new(parts.net, hello, PeersOptions::default());
+        peers.set_own_addr(&settings.peer_addr);
         let member = node.filter(|_| parts.cluster_id.is_some());
         if let Some(id) = parts.cluster_id {
             peers.set_cluster_id(id);
@@ -85,11 +86,16 @@ impl NodeContext {
         let client = PlacementClient::new(peers.clone(), settings.seeds.clone());
         client.set_own_addr(&settings.peer_addr);
         book.teach(&client);
+        let last_known = LastKnown::open(engine.clone());
+        // A link to the wrong node could keep this node from receiving a map.
+        if let Some(map) = last_known.map() {
+            peers.set_recipients(topology::recipients(&map));
+        }
         let own = Arc::<OwnPlacement>::default();
         let id = parts.storage_id.clone();
         let context = NodeContext {
             proxy: PlacementProxy::new(own.clone(), client.clone()),
-            last_known: LastKnown::open(engine.clone()),
+            last_known,
             registration: Registration::new(&settings, id, client.clone(), peers.clone()),
             settings,
             process: random_number(&parts.hooks).map_err(Error::System)?,

@@ -280,7 +280,14 @@ impl Greeter {
 
     async fn call(&self, addr: &str, request: Greeting) -> Option<(Greeting, Arc<Link>)> {
         let exchange = async {
-            let lane = self.context.peers.peer(addr).lane().await.ok()?;
+            let peer = self.context.peers.peer(addr);
+            if let Ok(lane) = peer.lane().await
+                && let Some(response) = send(&lane, request.clone()).await
+            {
+                return Some((response, lane.link().clone()));
+            }
+            // The response names its sender, so any node may respond.
+            let lane = peer.lane_to_other_node().await?;
             Some((send(&lane, request).await?, lane.link().clone()))
         };
         timeout(TIMEOUT, exchange).await.ok().flatten()

@@ -10,6 +10,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
 use crate::frame::{read_head, read_rest, write_frame};
+use crate::recipient::Recipients;
 use crate::{Fence, Frame, Hello, Net, Service, Socket};
 
 /// Options of the dialing side.
@@ -55,6 +56,7 @@ pub(crate) struct PeerDialer {
     /// Set later than the other fields of the hello.
     pub(crate) cluster_id: OnceLock<Bytes>,
     pub(crate) fence: Fence,
+    pub(crate) recipients: Recipients,
     pub(crate) options: PeersOptions,
 }
 

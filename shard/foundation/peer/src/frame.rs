@@ -46,7 +46,7 @@ pub enum Service {
     RaftReadIndex = 7,
     /// Checks whether a Raft replica has an empty log.
     RaftBlank = 8,
-    /// As the first frame, a request for a relayed connection, or a probe. On a link, a ping.
+    /// As the first frame, a request for a relayed connection, or a probe. On a link, a ping or a check of the recipient.
     Relay = 9,
     /// Requests to data groups.
     Shard = 16,

@@ -52,9 +52,17 @@ impl Hello {
         }
     }
 
-    /// Whether the sender has the ID `node`. Its ID at startup counts until it has registered.
+    /// Returns the sender's ID, or 0. Its ID at startup counts until it has registered.
+    pub(crate) fn sender(&self) -> u32 {
+        match self.member {
+            0 => self.node,
+            member => member,
+        }
+    }
+
+    /// Whether the sender has the ID `node`.
     pub(crate) fn is_from(&self, node: u32) -> bool {
-        node != 0 && (self.member == node || (self.member == 0 && self.node == node))
+        node != 0 && self.sender() == node
     }
 
     /// Returns the oldest and newest versions that the sender supports.

@@ -88,9 +88,10 @@ impl Lane {
     /// Returns the error for calls on a closed link.
     fn broken(&self) -> CallError {
         let addr = self.addr.to_string();
-        // Only an HTTP response proves that no node has received the request.
+        // Of the signs of a wrong port, only an HTTP response proves that no node has received the request.
         let http = self.link.wrong_port().filter(|it| *it == WrongPort::Http);
-        match self.refusal().or(http.map(|sign| sign.to_string())) {
+        let rejection = self.refusal().or_else(|| self.link.unsent());
+        match rejection.or(http.map(|sign| sign.to_string())) {
             Some(reason) => CallError::Unreachable { addr, reason },
             None => CallError::Broken { addr },
         }

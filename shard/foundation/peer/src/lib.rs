@@ -39,7 +39,8 @@
 //! The protocol avoids HTTP/2 because header compression, flow-control windows and per-stream state would dominate the
 //! cost of a put or a heartbeat. Bodies are protobuf. TLS wraps the socket behind [`Net`].
 //!
-//! If the direct link to a peer is cut, another node relays the connection ([`Peers::monitor`]).
+//! If the direct link to a peer is cut, another node relays the connection ([`Peers::monitor`]). A link that reaches
+//! the wrong node is closed ([`Peers::set_recipients`]).
 //!
 //! Invariants: the frames of a link arrive in queue order; queues, frames and connection attempts are bounded; a link
 //! that loses a frame is closed; a received frame pins at most 16 times its size.
@@ -57,6 +58,7 @@ mod overdue;
 mod path_state;
 mod paths;
 mod peers;
+mod recipient;
 mod relay;
 mod resolver;
 mod server;
@@ -72,4 +74,5 @@ pub use link::Link;
 pub use net::{Listener, Net, Socket, TcpNet, set_up};
 pub use path_state::Topology;
 pub use peers::{Handler, Peer, Peers};
+pub use recipient::describe as describe_metrics;
 pub use server::{ServerOptions, serve};

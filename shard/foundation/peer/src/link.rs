@@ -64,6 +64,8 @@ pub struct Link {
     refused: AtomicBool,
     /// Set if the other side has ended the link before its first frame.
     wrong_port: OnceLock<WrongPort>,
+    /// The reason why the other side has discarded all requests of the link.
+    unsent: OnceLock<String>,
 }
 
 impl Link {
@@ -89,6 +91,7 @@ impl Link {
             hello: OnceLock::new(),
             refused: AtomicBool::new(false),
             wrong_port: OnceLock::new(),
+            unsent: OnceLock::new(),
         });
         let (reader, writer) = tokio::io::split(socket);
         let stop = gone.clone();
@@ -175,13 +178,25 @@ impl Link {
         self.hello.get()
     }
 
-    /// Whether either node has rejected the other. Such a link carries only the hellos.
+    /// Whether either node has rejected the other. Such a link discards the frames that it receives.
     pub(crate) fn is_refused(&self) -> bool {
         self.refused.load(Ordering::Relaxed)
     }
 
     pub(crate) fn wrong_port(&self) -> Option<WrongPort> {
         self.wrong_port.get().copied()
+    }
+
+    pub(crate) fn set_refused(&self) {
+        self.refused.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn unsent(&self) -> Option<String> {
+        self.unsent.get().cloned()
+    }
+
+    pub(crate) fn set_unsent(&self, reason: String) {
+        self.unsent.get_or_init(|| reason);
     }
 
     pub(crate) fn greet(&self, hello: Hello, refused: bool) -> bool {

@@ -14,6 +14,7 @@ use crate::dialer::PeerDialer;
 use crate::lane::Calls;
 use crate::link::{LinkEnd, WrongPort};
 use crate::path_state::{Paths, PeerPath, Via};
+use crate::recipient::{LastMismatch, Recipients};
 use crate::{CallError, Fence, Frame, Hello, Lane, Link, Net, PeersOptions, Service, Socket};
 
 /// The number of consecutive links without a frame that cause a warning. A restart of the peer can explain fewer.
@@ -46,6 +47,7 @@ impl Peers {
             hello,
             cluster_id: OnceLock::new(),
             fence: Fence::default(),
+            recipients: Recipients::new(),
             options,
         };
         Arc::new(Peers {
@@ -104,6 +106,7 @@ impl Peers {
             addr: addr.into(),
             dialer: self.dialer.clone(),
             path: PeerPath::default(),
+            mismatch: Arc::default(),
             state: tokio::sync::Mutex::new(State::default()),
         });
         peers.insert(addr.to_owned(), peer.clone());
@@ -127,6 +130,7 @@ impl Peers {
             map.drain().map(|(_, peer)| peer).collect()
         };
         for peer in peers {
+            peer.mismatch.clear();
             if let Some(lane) = peer.state.lock().await.lane.take() {
                 lane.link.close();
             }
@@ -142,6 +146,7 @@ pub struct Peer {
     addr: Arc<str>,
     dialer: Arc<PeerDialer>,
     pub(crate) path: PeerPath,
+    mismatch: Arc<LastMismatch>,
     state: tokio::sync::Mutex<State>,
 }
 
@@ -192,6 +197,39 @@ impl Peer {
             .unwrap_or_else(|_| Err(self.timed_out()))
     }
 
+    /// Like [`call`](Self::call), for a request that any node of the cluster may serve, such as a request to a seed.
+    pub async fn call_any_node(
+        &self,
+        service: Service,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes, CallError> {
+        let deadline = Instant::now() + limit;
+        let error = match self.call(service, body.clone(), limit).await {
+            Err(error) if error.is_unsent() => error,
+            result => return result,
+        };
+        let Ok(Some(lane)) = timeout_at(deadline, Box::pin(self.lane_to_other_node())).await else {
+            return Err(error);
+        };
+        timeout_at(deadline, lane.request(service, body)?)
+            .await
+            .unwrap_or_else(|_| Err(self.timed_out()))
+    }
+
+    /// If the address has last led to the wrong node, returns a shared lane whose recipient is not checked. The lane closes
+    /// when [`lane`](Self::lane) reaches the right node.
+    pub async fn lane_to_other_node(&self) -> Option<Lane> {
+        // The lock keeps concurrent callers from opening several lanes.
+        let _state = self.state.lock().await;
+        if let Some(lane) = self.mismatch.lane()? {
+            return Some(lane);
+        }
+        let lane = self.own_lane().await.ok()?;
+        self.mismatch.keep(&lane);
+        Some(lane)
+    }
+
     /// Returns the error for a call that timed out.
     pub fn timed_out(&self) -> CallError {
         CallError::Timeout {
@@ -201,12 +239,16 @@ impl Peer {
 
     /// Opens a dedicated link for a protocol that tracks its own in-flight requests. Incoming frames go to `handler`.
     pub async fn open(&self, handler: Arc<dyn Handler>) -> Result<Arc<Link>, CallError> {
+        self.check_backoff()?;
         let socket = self.connect().await?;
         let on_frame = move |link: &Arc<Link>, frame| handler.frame(link, frame);
-        self.start(socket, on_frame, || ())
+        let link = self.start(socket, on_frame, || ())?;
+        self.dialer.recipients.verify(&link, &self.addr);
+        Ok(link)
     }
 
-    /// Opens a dedicated lane, so that bulk transfers do not delay other requests.
+    /// Opens a dedicated lane, so that bulk transfers do not delay other requests. Its recipient is not checked, because
+    /// each such lane resolves the address again.
     pub async fn own_lane(&self) -> Result<Lane, CallError> {
         self.make_lane(self.connect().await?)
     }
@@ -222,6 +264,7 @@ impl Peer {
         if let Some(lane) = state.lane.as_ref().filter(|lane| !lane.link.is_gone()) {
             return Ok(lane.clone());
         }
+        self.check_backoff()?;
         let retry_after = self.dialer.options.retry_after;
         if let Some((when, error)) = &state.failed
             && when.elapsed() < retry_after
@@ -249,6 +292,7 @@ impl Peer {
             }
         };
         let lane = self.make_lane(socket)?;
+        self.dialer.recipients.verify(&lane.link, &self.addr);
         if let Some(error) = state.replace_lane(lane.clone()) {
             tracing::warn!(addr = %self.addr, %error, "peer is unreachable");
         }
@@ -256,6 +300,21 @@ impl Peer {
             tracing::info!(addr = %self.addr, "peer is reachable again");
         }
         Ok(lane)
+    }
+
+    /// Closes the shared lane unless a caller is just obtaining it, so that the next call resolves the address again.
+    pub fn close_lane(&self) {
+        if let Ok(state) = self.state.try_lock()
+            && let Some(lane) = &state.lane
+        {
+            lane.link.close();
+        }
+    }
+
+    /// Fails shortly after a link has reached the wrong node.
+    fn check_backoff(&self) -> Result<(), CallError> {
+        let reason = self.mismatch.backoff();
+        reason.map_or(Ok(()), |reason| Err(self.unreachable(reason)))
     }
 
     fn make_lane(&self, socket: Dialed) -> Result<Lane, CallError> {
@@ -306,10 +365,14 @@ impl Peer {
         on_frame: impl Fn(&Arc<Link>, Frame) + Send + 'static,
         on_end: impl FnOnce() + Send + 'static,
     ) -> Result<Arc<Link>, CallError> {
-        let dialer = self.dialer.clone();
+        let (dialer, addr, mismatch) = (
+            self.dialer.clone(),
+            self.addr.clone(),
+            self.mismatch.clone(),
+        );
         let take = move |link: &Arc<Link>, frame: Frame| {
             if Service::from_number(frame.service) == Some(Service::Relay) {
-                return true;
+                return mismatch.on_response(&addr, link, frame);
             }
             if frame.service != Service::Hello as u8 {
                 on_frame(link, frame);

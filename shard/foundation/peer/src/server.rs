@@ -107,7 +107,12 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
             peers.record_inbound(caller);
         }
         if frame.service == Service::Relay as u8 {
-            return link.send_now(frame.reply(Bytes::new())).is_ok();
+            let Some(rejection) = handler.peers().and_then(|it| it.reject_check(&frame)) else {
+                return link.send_now(frame.reply(Bytes::new())).is_ok();
+            };
+            link.set_refused();
+            send_and_close(link, frame.reply(rejection));
+            return true;
         }
         handler.frame(link, frame);
         return true;
@@ -142,11 +147,16 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
     link.greet(theirs, refusal.is_some())
 }
 
-/// Sends this node's hello to a rejected caller, and keeps the link open long enough to write it.
+/// Sends this node's hello to a rejected caller.
 fn refuse(link: &Arc<Link>, ours: &Hello) {
     let hello = Bytes::from(ours.encode_to_vec());
+    send_and_close(link, Frame::new(Service::Hello, 0, hello));
+}
+
+/// Sends a last frame, and keeps the link open long enough to write it.
+fn send_and_close(link: &Arc<Link>, frame: Frame) {
     let link = link.clone();
-    if link.send_now(Frame::new(Service::Hello, 0, hello)).is_ok() {
+    if link.send_now(frame).is_ok() {
         tokio::spawn(async move {
             tokio::time::sleep(REFUSED_LINGER).await;
             link.close();

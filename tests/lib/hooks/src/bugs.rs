@@ -66,6 +66,8 @@ bugs! {
     STALLED_LEADER_STAYS = "stalled-leader-stays", breaks [13], seen by ["liveness"];
     /// A node does not connect through a relay when its link to a peer is cut.
     CUT_LINK_NOT_RELAYED = "cut-link-not-relayed", breaks [13], seen by ["liveness"];
+    /// A link that has reached the wrong node through a stale name stays open.
+    RECIPIENT_NOT_CHECKED = "recipient-not-checked", breaks [13], seen by ["liveness"];
 
     // ---- Membership changes (shard) ----
 

@@ -13,9 +13,11 @@ pub enum Mark {
     Reservation,
     /// A transaction read a group after its commit.
     DeferredRead,
+    /// A peer link reached the wrong node.
+    WrongRecipient,
 }
 
-static COUNTS: [AtomicU64; 3] = [const { AtomicU64::new(0) }; 3];
+static COUNTS: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
 
 impl Mark {
     /// Records a use of the path.

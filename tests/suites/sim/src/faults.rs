@@ -85,6 +85,8 @@ pub(crate) enum SimFaultKind {
     StuckApply,
     /// One write fails with an I/O error, and its replicas must restart within the process.
     FailedWrite,
+    /// Two nodes restart with each other's address, and their names follow late.
+    SwapAddresses,
     /// Routers have hundreds of watches, and history scans take time. `crowds` schedules its own disturbances.
     Crowd,
     /// A client abandons all kinds of operations. This fault has its own phase, and is in no plan.
@@ -147,7 +149,7 @@ impl SimFaultKind {
         let all = SimFaultKind::COMMON.into_iter().chain(SimFaultKind::RARE);
         all.chain([SimFaultKind::MoveReplica, SimFaultKind::MoveVnodes])
             .chain(SimFaultKind::EXTENDED.map(|(kind, _)| kind))
-            .chain([SimFaultKind::Crowd])
+            .chain([SimFaultKind::SwapAddresses, SimFaultKind::Crowd])
     }
 
     /// Whether the fault consists of requests from a front, and needs no healing.
@@ -216,6 +218,7 @@ impl SimFaultKind {
             SimFaultKind::ClosedPort => "closed-port",
             SimFaultKind::StuckApply => "stuck-apply",
             SimFaultKind::FailedWrite => "failed-write",
+            SimFaultKind::SwapAddresses => "swap-addresses",
             SimFaultKind::Crowd => "crowd",
             SimFaultKind::Cancellation => "cancellation",
         }

@@ -51,6 +51,7 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
         SimFaultKind::SlowLinks,
     ),
     (planted::REPLICA_NOT_RESTARTED, SimFaultKind::FailedWrite),
+    (planted::RECIPIENT_NOT_CHECKED, SimFaultKind::SwapAddresses),
     (planted::HOLD_IGNORED, SimFaultKind::Hold),
     (planted::CANCELLED_STEPS_DROPPED, SimFaultKind::Cancellation),
     (

@@ -23,10 +23,11 @@ const TICK: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The rare paths that a long run must reach, by their names in the summary.
-const RARE_PATHS: [&str; 10] = [
+const RARE_PATHS: [&str; 11] = [
     "early-grant",
     "reservation",
     "deferred-read",
+    "wrong-recipient",
     "completed-colocation",
     "completed-split",
     "completed-merge",

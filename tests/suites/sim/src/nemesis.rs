@@ -190,6 +190,7 @@ impl Nemesis {
             SimFaultKind::StaleOracle => self.make_oracle_stale(world),
             SimFaultKind::DuplicateSteps => Some(self.duplicate_steps(world)),
             SimFaultKind::OracleMinority => self.isolate_oracle(world),
+            SimFaultKind::SwapAddresses => self.swap_addresses(world),
             // These faults have their own schedules.
             SimFaultKind::RecoverGroup | SimFaultKind::Crowd => None,
             SimFaultKind::Wipe | SimFaultKind::Rot if will_rot || !may_damage(world) => None,
@@ -266,7 +267,9 @@ impl Nemesis {
             Cancellation => unreachable!("no plan has this fault"),
             Rot | LostVotes | YoungLeader | Deposed | NoMajority | OracleMinority
             | DelayedStepDown | SlowLinks | StaleOracle | DuplicateSteps | RecoverGroup
-            | FailedWrite | Crowd => unreachable!("targeted faults are started by `begin`"),
+            | FailedWrite | SwapAddresses | Crowd => {
+                unreachable!("targeted faults are started by `begin`")
+            }
         }
         world.wire.cut_all(&cuts);
         Some(StartedFault {
@@ -319,6 +322,7 @@ fn end(world: &mut SimWorld, fault: &Active, random: &mut fastrand::Rng) {
             HungDisk => world.hosts[host].is_disk_hung = false,
             StuckApply => world.hosts[host].is_apply_stuck = false,
             ClosedPort => world.wire.set_port(host, true),
+            SwapAddresses => world.wire.update_name(host),
             NoMajority => {
                 world.hosts[host].sync_max = world.plan.sync_max;
                 // Without a restart, the delayed messages would arrive now and complete the half-finished transactions.

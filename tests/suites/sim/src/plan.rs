@@ -16,6 +16,8 @@ const EXTENDED: u64 = 10_485_767;
 const CROWD_SEEDS: u64 = 8;
 /// One seed in this many has range reads. No regression seed with an extended plan is among them.
 const RANGE_READ_SEEDS: u64 = 3;
+/// One seed in this many swaps addresses. No regression seed with an extended plan is among them.
+const SWAP_SEEDS: u64 = 7;
 
 /// All parameters that a seed determines before the run. Times are in ms.
 #[derive(Debug, Clone)]
@@ -151,6 +153,9 @@ impl SimPlan {
         self.tuning = Tuning::draw(&mut random);
         self.has_awkward_names = true;
         self.has_range_reads = self.seed % RANGE_READ_SEEDS == RANGE_READ_SEEDS - 1;
+        if self.seed % SWAP_SEEDS == SWAP_SEEDS - 1 {
+            self.kinds.push(SimFaultKind::SwapAddresses);
+        }
         let drawn = SimFaultKind::EXTENDED.into_iter();
         let drawn = drawn.filter(|(_, one_in)| random.u8(0..*one_in) == 0);
         let plan = drawn.fold(self, |plan, (kind, _)| plan.with(kind));
@@ -298,6 +303,7 @@ mod tests {
             assert!(!plan.has_range_reads, "{seed}");
             let kinds = plan.kinds;
             assert!(!kinds.contains(&SimFaultKind::FailedWrite), "{seed}");
+            assert!(!kinds.contains(&SimFaultKind::SwapAddresses), "{seed}");
             assert!(!kinds.contains(&SimFaultKind::Crowd), "{seed}");
         }
     }

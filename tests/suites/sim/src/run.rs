@@ -290,6 +290,7 @@ fn verdict(mut world: SimWorld, order: &RunOptions) -> SeedReport {
         ("early-grant", Mark::EarlyGrant.count()),
         ("reservation", Mark::Reservation.count()),
         ("deferred-read", Mark::DeferredRead.count()),
+        ("wrong-recipient", Mark::WrongRecipient.count()),
     ];
     world
         .faults

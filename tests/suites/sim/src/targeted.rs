@@ -120,6 +120,28 @@ impl Nemesis {
         })
     }
 
+    /// Restarts two nodes with each other's address. Their names stay stale until the fault ends.
+    pub(crate) fn swap_addresses(&mut self, world: &mut SimWorld) -> Option<StartedFault> {
+        let one = self.host(world, world.nodes())?;
+        let other = self.host(world, world.nodes()).filter(|it| *it != one)?;
+        // Nodes check recipients only once they have stored a map.
+        if world
+            .hosts
+            .iter()
+            .any(|it| it.is_up() && it.alive().is_none())
+        {
+            return None;
+        }
+        world.wire.swap_addresses(one, other);
+        for host in [one, other] {
+            world.hosts[host].restart(false, u64::MAX);
+        }
+        Some(StartedFault {
+            hosts: vec![one, other],
+            ..StartedFault::default()
+        })
+    }
+
     /// Detects newly elected targets and schedules their power loss shortly afterwards.
     pub(crate) fn acquire_targets(&mut self, world: &SimWorld) {
         for fault in &mut self.active {

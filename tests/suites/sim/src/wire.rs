@@ -122,6 +122,8 @@ pub(crate) struct Inner {
     closed_ports: BTreeSet<HostId>,
     /// The hosts that have changed their peer port.
     relocated: BTreeSet<HostId>,
+    /// The hosts whose names lead to another host, and that host.
+    stale_names: BTreeMap<HostId, HostId>,
     /// The host whose links lose [`HEAVY_LOSS`] of their packets.
     pub(crate) lossy_host: Option<HostId>,
     /// The extra delay of individual links, in ms.
@@ -157,6 +159,7 @@ impl SimNetwork {
             cuts: BTreeSet::new(),
             closed_ports: BTreeSet::new(),
             relocated: BTreeSet::new(),
+            stale_names: BTreeMap::new(),
             lossy_host: None,
             extra_delays: BTreeMap::new(),
             link_conditions,

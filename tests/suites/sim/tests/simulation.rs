@@ -247,6 +247,17 @@ fn simulated_seeds_restart_replicas_after_failed_writes() {
 }
 
 #[test]
+fn simulated_seeds_pass_with_swapped_addresses() {
+    let seeds = [
+        "--from", FIRST, "--seeds", "12", "--length", "30", "--basic",
+    ];
+    let (holds, output) = sim(&[&seeds[..], &["--with", "swap-addresses"]].concat());
+    assert!(holds && output.contains("wrong-recipient"), "{output}");
+    let (is_found, output) = sim(&[&seeds[..], &["--planted", "recipient-not-checked"]].concat());
+    assert!(is_found, "{output}");
+}
+
+#[test]
 fn simulated_seeds_pass_with_overlaps() {
     let (holds, output) = sim(&["--overlaps", "--from", FIRST, "--seeds", "20"]);
     assert!(holds && output.contains("interrupted-purge"), "{output}");

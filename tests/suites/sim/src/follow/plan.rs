@@ -17,9 +17,8 @@ pub(crate) fn applies(kind: SimFaultKind) -> bool {
         | Rot | LostVotes | YoungLeader | Deposed | NoMajority | DelayedStepDown
         | OracleMinority | MoveReplica | HungDisk | ClosedPort | StuckApply | FailedWrite => true,
         Compact | MoveVnodes | Split | SetRule | BackUp | Hold | SlowLinks | StaleOracle
-        | DuplicateSteps | Contention | OfflineRecover | RecoverGroup | Crowd | Cancellation => {
-            false
-        }
+        | DuplicateSteps | Contention | OfflineRecover | RecoverGroup | SwapAddresses | Crowd
+        | Cancellation => false,
     }
 }
 

@@ -29,6 +29,16 @@ impl SimNetwork {
         format!("host-{host}:3")
     }
 
+    /// Makes the name of each of two hosts lead to the other one.
+    pub(crate) fn swap_addresses(&self, one: HostId, other: HostId) {
+        self.lock().stale_names.extend([(one, other), (other, one)]);
+    }
+
+    /// Makes a host's name lead to the host again. Open connections keep their ends.
+    pub(crate) fn update_name(&self, host: HostId) {
+        self.lock().stale_names.remove(&host);
+    }
+
     /// Returns the hosts that have an open connection from or to this host.
     pub(crate) fn connected(&self, host: HostId) -> BTreeSet<HostId> {
         let inner = self.lock();
@@ -47,9 +57,10 @@ impl Net for HostNet {
         if let Some(to) = to {
             let due = inner.local_now() + inner.delay();
             let refused = Err(io::ErrorKind::ConnectionRefused.into());
+            let reached = inner.stale_names.get(&to).copied().unwrap_or(to);
             let event = match inner.relocated.contains(&to) && addr == address(to) {
                 true => NetworkEvent::Accepted(connected, refused),
-                false => NetworkEvent::Syn(self.host, to, connected),
+                false => NetworkEvent::Syn(self.host, reached, connected),
             };
             inner.plan(due, event);
         }

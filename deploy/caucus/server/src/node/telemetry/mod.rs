@@ -166,7 +166,7 @@ pub(super) fn install(
 }
 
 /// Registers the unit and description of every metric, and returns all metrics.
-fn describe_all() -> [&'static [Metric]; 21] {
+fn describe_all() -> [&'static [Metric]; 22] {
     [
         caucus_frontend::metrics::describe(),
         caucus_frontend::zookeeper::describe_metrics(),
@@ -181,6 +181,7 @@ fn describe_all() -> [&'static [Metric]; 21] {
         describe(),
         health::describe(),
         super::traffic::describe(),
+        caucus_peer::describe_metrics(),
         super::backups::describe(),
         super::holds::describe(),
         quotas::describe(),
