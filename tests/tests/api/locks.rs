@@ -161,6 +161,14 @@ fn a_full_semaphore_with_more_holders_than_compares_refuses() {
         acquire(&mut client, "s", &body).problem_code(),
         "not_acquired"
     );
+    // A repeated request finds the entry of its lease. Another request may wait on that entry, so its removal is conditional.
+    let lease = client.post("/v1/leases", &json!({"ttl": 600})).done()["lease"].take();
+    let name = lease.as_str().expect("a lease ID");
+    let entry = format!("/v1/kv//@lock/s/{name:0>16}.?lease={name}");
+    client.put(&entry, &body).done();
+    let repeated = json!({"lease": lease, "kind": "semaphore", "permits": 2048, "wait": 1});
+    let refused = acquire(&mut client, "s", &repeated);
+    assert_eq!(refused.problem_code(), "not_acquired", "{}", refused.text());
     let shown = show(&mut client, "s");
     assert_eq!(count(&shown["holders"]), 2048);
     assert_eq!(count(&shown["waiters"]), 0);

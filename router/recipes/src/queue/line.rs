@@ -37,6 +37,10 @@ pub(super) struct EntryPosition {
     pub(super) ahead: usize,
     /// The keys and create revisions of its [blockers](QueueOrder::blockers).
     pub(super) blockers: Vec<(Bytes, u64)>,
+    /// The highest create revision in the queue.
+    pub(super) newest: u64,
+    /// While no key is added, a blocked entry stays blocked if the queue has at least this number of keys.
+    pub(super) blocking_keys_min: usize,
 }
 
 /// The end of the queue at which a search starts.
@@ -189,7 +193,18 @@ impl QueueOrder {
             blockers: blockers
                 .map(|it| (self.entries[&it].key.clone(), it))
                 .collect(),
+            newest: *self.entries.keys().next_back()?,
+            blocking_keys_min: self.blocking_keys_min(created, entry.mode),
         })
+    }
+
+    /// Every key that leaves may be an earlier entry, and as many of those as the entry has permits must remain.
+    fn blocking_keys_min(&self, created: u64, mode: HoldMode) -> usize {
+        let HoldMode::Permit { of } = mode else {
+            return self.key_count();
+        };
+        let earlier = self.entries.range(..created).count();
+        self.key_count() - earlier.saturating_sub(of as usize)
     }
 
     /// Returns a few earlier entries that keep an entry from holding while they all exist. The result is empty if the
@@ -292,6 +307,14 @@ mod tests {
                 assert_eq!(blockers.is_empty(), line.holds(5), "{text} {from:?}");
             }
         }
+    }
+
+    #[test]
+    fn only_the_waiters_ahead_can_leave_without_freeing_a_permit() {
+        let line = line("22222");
+        let keys_min = |created| line.blocking_keys_min(created, HoldMode::Permit { of: 2 });
+        assert_eq!([3, 4, 5].map(keys_min), [5, 4, 3]);
+        assert_eq!(line.blocking_keys_min(5, HoldMode::Exclusive), 5);
     }
 
     #[test]

@@ -84,10 +84,7 @@ impl EntryClaim {
                 self.remove_then_verify(position.mode, deadline).await?;
                 return Ok(Withdrawal::Left { ahead });
             }
-            let mut guard = self.if_unchanged();
-            for (key, created) in &position.blockers {
-                guard = guard.if_created(key, *created);
-            }
+            let guard = self.if_blocked(&position);
             if position.modified > self.modified || self.remove(guard, deadline).await? {
                 return Ok(Withdrawal::Left { ahead });
             }
@@ -95,6 +92,20 @@ impl EntryClaim {
             from = from.opposite();
             removals += 1;
         }
+    }
+
+    /// Requires that the entry is unchanged and still blocked. Too many blockers to compare are counted instead, which also
+    /// fails after the arrival of another entry.
+    fn if_blocked(&self, position: &EntryPosition) -> TxnBuilder {
+        let guard = self.if_unchanged();
+        if position.blockers.len() > BLOCKERS_MAX {
+            let count = position.blocking_keys_min as u64;
+            return guard.if_remaining(&self.queue.prefix, count, position.newest);
+        }
+        let blockers = position.blockers.iter();
+        blockers.fold(guard, |guard, (key, created)| {
+            guard.if_created(key, *created)
+        })
     }
 
     /// Returns the entry's position after a number of failed removals, or `None` if the entry is gone.
@@ -138,8 +149,8 @@ impl EntryClaim {
         }
     }
 
-    /// Withdraws from a semaphore with too many holders to compare. Earlier entries only leave, so an entry that they
-    /// still block after its removal was never a holder.
+    /// Withdraws an entry that no other request uses from a semaphore with too many holders to compare. Earlier entries
+    /// only leave, so an entry that they still block after its removal was never a holder.
     async fn remove_then_verify(&self, mode: HoldMode, deadline: Instant) -> Result<(), Error> {
         self.remove(self.if_unchanged(), deadline).await?;
         let current = read_shared(&self.frontend, &self.queue, deadline).await?;

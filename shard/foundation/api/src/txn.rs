@@ -44,6 +44,16 @@ impl TxnBuilder {
         self.compare(below(prefix), Relation::Equal, Target::Count(0))
     }
 
+    /// Requires that at least `count` keys have this prefix, and that none was created after `revision`.
+    pub fn if_remaining(self, prefix: &Bytes, count: u64, revision: u64) -> TxnBuilder {
+        let later = Target::CreateRevision(signed(revision.saturating_add(1)));
+        let built = self.compare(below(prefix), Relation::Less, later);
+        match count.checked_sub(1) {
+            Some(fewer) => built.compare(below(prefix), Relation::Greater, Target::Count(fewer)),
+            None => built,
+        }
+    }
+
     /// Requires that a field of the key equals `target`.
     pub fn if_equal(self, key: &Bytes, target: Target) -> TxnBuilder {
         self.compare(only(key), Relation::Equal, target)
