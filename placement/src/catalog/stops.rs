@@ -7,6 +7,8 @@ use super::change::{Change, HandlerResult, bounds};
 use super::state::CatalogCluster;
 use super::{CommandOutput, Refusal, level};
 
+/// Only the command that creates a reservation returns its number. An earlier caller may rely on a renewed reservation, so
+/// the caller of the renewal must not release it.
 pub(super) fn reserve(cluster: &mut CatalogCluster, node: NodeId, seconds: u32) -> HandlerResult {
     level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
     let (min, max) = STOP_RESERVATION_SECONDS.into_inner();
@@ -24,12 +26,16 @@ pub(super) fn reserve(cluster: &mut CatalogCluster, node: NodeId, seconds: u32) 
     }
     let number = cluster.next_change;
     cluster.next_change += 1;
-    cluster.pending.stop = Some(StopReservation {
+    let renewed = cluster.pending.stop.replace(StopReservation {
         number,
         node,
         seconds,
     });
-    Ok((CommandOutput::Changing(number), Change::Map))
+    let output = match renewed {
+        None => CommandOutput::Changing(number),
+        Some(_) => CommandOutput::Done,
+    };
+    Ok((output, Change::Map))
 }
 
 pub(super) fn release(cluster: &mut CatalogCluster, number: u64) -> HandlerResult {

@@ -112,11 +112,14 @@ fn only_one_node_can_reserve_its_stop() {
 
     // The last report of a killed node passes the first check of a renewal, but not the decisive one.
     servers.kill(3);
-    assert_ne!(check(&format!("{holder} --reserve=3600")).code, Some(0));
+    // The failed renewal neither ends nor shortens the reservation.
+    assert_ne!(check(&format!("{holder} --reserve=6")).code, Some(0));
     servers.revive(3, NodeClock::Right);
     check(&format!("{holder} --wait --wait-timeout 60")).succeeds();
     let refused = check("3");
     assert!(refused.stdout.contains(&reason), "{refused:?}");
+    let audited = std::fs::read_to_string(&audit).expect("the audit log exists");
+    assert!(!audited.contains("seconds: 6 "), "{audited}");
 
     // The reservation ends with the restart of its node, or else with its time.
     servers.stop(holder);

@@ -91,10 +91,9 @@ fn one_node_holds_the_reservation_until_it_restarts_or_is_released() {
         run(&mut catalog, reserve(1)),
         Ok(CommandOutput::Changing(1))
     );
-    assert_eq!(
-        run(&mut catalog, reserve(1)),
-        Ok(CommandOutput::Changing(2))
-    );
+    // A renewal returns no number, so its caller can release only the number 0, which no reservation has.
+    assert_eq!(run(&mut catalog, reserve(1)), Ok(CommandOutput::Done));
+    run(&mut catalog, Command::ReleaseStop(0)).unwrap();
     // Neither the expiry of the first reservation nor the restart of another node ends the second.
     run(&mut catalog, Command::ReleaseStop(1)).unwrap();
     run(&mut catalog, start(3)).unwrap();

@@ -74,23 +74,28 @@ async fn reserve(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
     if !reasons.is_empty() {
         return Ok(verdict(node, &reasons));
     }
-    // An earlier caller may rely on the node's reservation, so a failed renewal keeps it.
+    // An earlier caller may rely on the node's reservation, so a failed renewal neither ends nor shortens it.
     let current = frontend.map().and_then(|map| map.pending().stop);
-    let is_renewal = current.is_some_and(|stop| stop.node == node);
+    let current = current.filter(|stop| stop.node == node);
+    let longest = current.map_or(seconds, |stop| stop.seconds.max(seconds));
     let operate = |operation| frontend.operate(operation, Instant::now() + timeout);
-    let request = Operation::ReserveStop(ReserveStop {
-        node: node.0,
-        seconds,
-    });
-    let reserved = match operate(request).await {
+    let reserve_for = |seconds| {
+        let node = node.0;
+        operate(Operation::ReserveStop(ReserveStop { node, seconds }))
+    };
+    let reserved = match reserve_for(longest).await {
         Ok(refused) if refused.refusal == Code::InProgress.name() => {
             return Ok(verdict(node, &[refused.detail]));
         }
         result => change::done(result)?,
     };
+    // This node's map can lack the reservation of an overlapping call, and a leader of release 0.5.0 reports no renewals.
+    let is_renewal = reserved.change == 0 || current.is_some();
     let (_, reasons) = reasons_not_to_stop(frontend, named).await?;
-    if !reasons.is_empty() && !is_renewal {
-        // If this fails, the reservation expires.
+    // If one of these operations fails, the reservation expires.
+    if reasons.is_empty() && longest != seconds {
+        let _ = reserve_for(seconds).await;
+    } else if !reasons.is_empty() && !is_renewal {
         let _ = operate(Operation::ReleaseStop(reserved.change)).await;
     }
     Ok(verdict(node, &reasons))
