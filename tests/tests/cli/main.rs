@@ -8,6 +8,7 @@ mod dev;
 mod doctor;
 mod follow;
 mod idempotency;
+mod lost_responses;
 mod manual;
 mod output_errors;
 mod recipes;

@@ -244,7 +244,7 @@ pub(crate) async fn user(Targeted(command, target): Targeted<User>) -> Result<()
                 let roles = roles.iter().map(|role| role.trim());
                 body["roles"] = roles.filter(|role| !role.is_empty()).collect();
             }
-            put(path(&name), body).repeatable()
+            return target.change(put(path(&name), body)).await;
         }
     };
     target.print(&request).await
@@ -276,7 +276,7 @@ pub(crate) async fn role(Targeted(command, target): Targeted<Role>) -> Result<()
             if compact || no_compact {
                 body["privileges"] = Vec::from_iter(compact.then_some("compact")).into();
             }
-            put(path(&name), body).repeatable()
+            return target.change(put(path(&name), body)).await;
         }
     };
     target.print(&request).await

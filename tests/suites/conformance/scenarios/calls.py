@@ -177,7 +177,7 @@ SCENARIOS = [
     write(call("transact", TXN), [True, 1, 2], RECORD, [1, 1], overwrite=[f"DELETE {KEY}"]),
     write(call("transact_without_key", TXN), [True, 1, 2], RECORD, [1, 1], overwrite=[f"DELETE {KEY}"]),
     write(call("undo", "/NAME/", REVISION), None, RECORD, [1, 3], [KEYS[0], f"PUT {KEY} 2"]),
-    # A batch accepts no idempotency key, so an import writes each key at least once.
+    # A batch accepts no idempotency key, so a copy that the network repeats or delays writes the key again.
     write(call("import", "/NAME/a", 5), None, (RECORD[0], lambda record: record["value"]), 5),
     Scenario("compact", ("compact",), compact, compacts=True),
 

@@ -8,8 +8,9 @@
 //! Invariant: of two lines with the same key, the later one wins. No chunk therefore contains a key twice, and a line
 //! waits while its key is in flight.
 //!
-//! A put with an unknown outcome is retried. It sets the same value, but can overwrite another client's change.
+//! A put with an unknown outcome is retried only if its key has not been written since the chunk was first sent.
 
+mod conditional;
 mod sender;
 
 use std::collections::HashSet;

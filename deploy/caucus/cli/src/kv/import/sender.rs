@@ -1,5 +1,6 @@
 //! Sends one chunk until each of its lines is written or has failed permanently.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use caucus_sdk::BatchRetries;
@@ -8,7 +9,8 @@ use hyper::header::CONTENT_TYPE;
 use serde_json::Value;
 
 use super::super::lines::ImportLine;
-use crate::endpoints::{Ask, Endpoints, Error, Problem};
+use super::conditional;
+use crate::endpoints::{Ask, Endpoints, Error};
 
 /// The result of sending a chunk.
 #[derive(Debug, Default)]
@@ -25,11 +27,30 @@ pub(super) struct ChunkOutcome {
     pub(super) fatal_error: Option<String>,
 }
 
+/// The failure of a batch, or of some of its lines.
+struct BatchFailure {
+    error: Error,
+    /// Whether a failed line may have been written.
+    is_unknown: bool,
+}
+
+impl From<Error> for BatchFailure {
+    fn from(error: Error) -> BatchFailure {
+        let is_unknown = match &error {
+            Error::NoAnswer { unsent, .. } => !unsent,
+            Error::Refused(problem) => problem.code != "limit_reached",
+        };
+        BatchFailure { error, is_unknown }
+    }
+}
+
 /// Sends chunks.
 #[derive(Debug)]
 pub(super) struct Sender {
     endpoints: Endpoints,
     retry_timeout: Duration,
+    /// Set after a refused read, so that the audit log does not get a refusal for each chunk.
+    lacks_read_permission: AtomicBool,
 }
 
 impl Sender {
@@ -37,6 +58,7 @@ impl Sender {
         Sender {
             endpoints,
             retry_timeout,
+            lacks_read_permission: AtomicBool::new(false),
         }
     }
 
@@ -52,8 +74,7 @@ impl Sender {
         while let Some(mut lines) = waiting.pop() {
             match self.write(&mut lines, &mut retries, &mut outcome).await {
                 Ok(()) => {}
-                // The SDK has stopped retrying, or no line can succeed.
-                Err(error) if error.is_retryable() || error.code() == Some("not_signed_in") => {
+                Err(error) if ends_import(&error) => {
                     let left = waiting.iter().flatten().chain(&lines);
                     outcome
                         .failed
@@ -82,26 +103,101 @@ impl Sender {
         retries: &mut BatchRetries<'_>,
         outcome: &mut ChunkOutcome,
     ) -> Result<(), Error> {
-        loop {
+        let mut revision = self.read_revision(&lines[0], retries).await?;
+        while !lines.is_empty() {
             let request = self.request(lines);
-            let body = retries.send(&request).await?;
+            // Only `retries` repeats a request whose outcome is unknown.
+            let response = match revision {
+                Some(_) => self.endpoints.send(&request).await,
+                None => retries.send(&request).await,
+            };
             let before = outcome.written;
-            let error = match results(&body, lines.len()) {
-                Some(results) => settle(lines, results, outcome),
-                None => Some(Error::NoAnswer {
-                    endpoint: self.endpoints.base(self.endpoints.in_use()).to_owned(),
-                    reason: "the response is not a batch result".to_owned(),
-                    unsent: false,
-                }),
+            let failure = match response {
+                Ok(body) => self.settle(lines, &body, outcome),
+                Err(error) if error.is_retryable() && revision.is_some() => Some(error.into()),
+                Err(error) => return Err(error),
             };
             if outcome.written > before {
                 retries.record_progress();
             }
-            match error {
-                Some(error) => retries.failed(&request, error).await?,
-                None => return Ok(()),
+            let Some(BatchFailure { error, is_unknown }) = failure else {
+                break;
+            };
+            retries.failed(&request, error).await?;
+            if let Some(sent_after) = revision.filter(|_| is_unknown) {
+                let rewritten = self.rewrite(lines, sent_after, retries, outcome).await;
+                // A batch can still write the remaining lines, or else reports their errors.
+                revision = unless_refused(rewritten)?.and(revision);
             }
         }
+        Ok(())
+    }
+
+    /// Returns the current revision, or `None` if the user cannot retry the line with a condition.
+    async fn read_revision(
+        &self,
+        line: &ImportLine,
+        retries: &mut BatchRetries<'_>,
+    ) -> Result<Option<u64>, Error> {
+        if self.lacks_read_permission.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let request = conditional::read_revision(line).retry_for(self.retry_timeout);
+        let response = retries.send(&request).await;
+        if matches!(&response, Err(error) if error.code() == Some("permission_denied")) {
+            self.lacks_read_permission.store(true, Ordering::Relaxed);
+        }
+        let body = unless_refused(response)?;
+        Ok(body.and_then(|body| serde_json::from_slice::<Value>(&body).ok()?["revision"].as_u64()))
+    }
+
+    /// Completes the lines of a batch that was sent after `revision` and may have been applied.
+    async fn rewrite(
+        &self,
+        lines: &mut Vec<ImportLine>,
+        revision: u64,
+        retries: &mut BatchRetries<'_>,
+        outcome: &mut ChunkOutcome,
+    ) -> Result<(), Error> {
+        while let Some(line) = lines.last() {
+            let request = conditional::put_unless_written(line, revision);
+            retries.send(&request.retry_for(self.retry_timeout)).await?;
+            retries.record_progress();
+            outcome.written += 1;
+            lines.pop();
+        }
+        Ok(())
+    }
+
+    /// Moves the lines with a final result to the outcome, and returns the failure of the remaining lines.
+    fn settle(
+        &self,
+        lines: &mut Vec<ImportLine>,
+        body: &[u8],
+        outcome: &mut ChunkOutcome,
+    ) -> Option<BatchFailure> {
+        let Some(results) = results(body, lines.len()) else {
+            return Some(BatchFailure::from(Error::NoAnswer {
+                endpoint: self.endpoints.base(self.endpoints.in_use()).to_owned(),
+                reason: "the response is not a batch result".to_owned(),
+                unsent: false,
+            }));
+        };
+        let (mut last, mut is_unknown) = (None, false);
+        for (line, result) in std::mem::take(lines).into_iter().zip(results) {
+            match result {
+                Ok(()) => outcome.written += 1,
+                Err(failure) if failure.error.is_retryable() => {
+                    is_unknown |= failure.is_unknown;
+                    last = Some(failure.error);
+                    lines.push(line);
+                }
+                Err(failure) => outcome
+                    .failed
+                    .push((line.number, failure.error.to_string())),
+            }
+        }
+        last.map(|error| BatchFailure { error, is_unknown })
     }
 
     /// The request is not `repeatable`, so each attempt gets its full timeout. An attempt that is abandoned earlier may
@@ -117,34 +213,30 @@ impl Sender {
     }
 }
 
-/// Moves the lines with a final result to the outcome, and returns the last error of the remaining lines.
-fn settle(
-    lines: &mut Vec<ImportLine>,
-    results: Vec<Result<(), Problem>>,
-    outcome: &mut ChunkOutcome,
-) -> Option<Error> {
-    let mut last = None;
-    for (line, result) in std::mem::take(lines).into_iter().zip(results) {
-        match result.map_err(Error::Refused) {
-            Ok(()) => outcome.written += 1,
-            Err(error) if error.is_retryable() => {
-                last = Some(error);
-                lines.push(line);
-            }
-            Err(error) => outcome.failed.push((line.number, error.to_string())),
-        }
+/// Whether the SDK has stopped retrying, or no line can succeed.
+fn ends_import(error: &Error) -> bool {
+    error.is_retryable() || error.code() == Some("not_signed_in")
+}
+
+/// Converts an error that concerns only this request to `None`.
+fn unless_refused<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(error) if !ends_import(&error) => Ok(None),
+        result => result.map(Some),
     }
-    last
 }
 
 /// Parses the results of a batch. Returns `None` unless there is one result per operation.
-fn results(body: &[u8], count: usize) -> Option<Vec<Result<(), Problem>>> {
+fn results(body: &[u8], count: usize) -> Option<Vec<Result<(), BatchFailure>>> {
     let mut response: Value = serde_json::from_slice(body).ok()?;
     let Value::Array(results) = response.get_mut("results")?.take() else {
         return None;
     };
     let read = |mut result: Value| match result.get_mut("error") {
-        Some(error) => Err(serde_json::from_value(error.take()).unwrap_or_default()),
+        Some(error) => Err(BatchFailure {
+            is_unknown: error["outcome"] != "not_applied",
+            error: Error::Refused(serde_json::from_value(error.take()).unwrap_or_default()),
+        }),
         None => Ok(()),
     };
     (results.len() == count).then(|| results.into_iter().map(read).collect())
