@@ -9,6 +9,7 @@
 //! Invariants: readers get unwritten entries from the tail cache; votes and appends reach the engine in the order in
 //! which openraft issued them; and a callback runs only after a sync that began after its write.
 
+mod commands;
 mod committed;
 mod mark;
 mod needed;
@@ -17,6 +18,7 @@ mod store;
 mod tail;
 mod writer;
 
+pub(crate) use commands::CommandReader;
 pub(crate) use committed::{Contradiction, LeaderLog};
 pub(crate) use mark::{CONTRADICTED, DIVERGED, Mark, Marks};
 pub(crate) use needed::{Needed, Sending};

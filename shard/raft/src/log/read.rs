@@ -8,6 +8,7 @@ use bytes::Bytes;
 use caucus_engine::record::{CHAIN_START, Record, decode_record};
 use caucus_engine::{Direction, Engine, Space, keys};
 use caucus_planted as planted;
+use futures::{Stream, stream};
 use openraft::storage::RaftLogReader;
 use prost::Message;
 
@@ -210,22 +211,40 @@ impl Log {
     }
 }
 
+fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(start) => start + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(end) => end.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
+}
+
 impl RaftLogReader<TypeConfig> for LogHandle {
     async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<Entry>>
     where
         R: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let start = match range.start_bound() {
-            Bound::Included(start) => *start,
-            Bound::Excluded(start) => start + 1,
-            Bound::Unbounded => 0,
-        };
-        let end = match range.end_bound() {
-            Bound::Included(end) => end.saturating_add(1),
-            Bound::Excluded(end) => *end,
-            Bound::Unbounded => u64::MAX,
-        };
+        let Range { start, end } = indexes(&range);
         self.0.stop.observe(self.0.read(start, end, usize::MAX))
+    }
+
+    /// Omits the commands, because openraft calls this only to apply entries. See [`super::commands`].
+    async fn entries_stream<R>(&mut self, range: R) -> impl Stream<Item = io::Result<Entry>> + Send
+    where
+        R: RangeBounds<u64> + Clone + Debug + Send,
+    {
+        let entries = self.0.read_without_commands(indexes(&range));
+        let (entries, error) = match self.0.stop.observe(entries) {
+            Ok(entries) => (entries, None),
+            Err(error) => (Vec::new(), Some(Err(error))),
+        };
+        stream::iter(entries.into_iter().map(Ok).chain(error))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

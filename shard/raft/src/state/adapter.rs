@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::places::{ProtectionCause, ReplicaStorage};
 use super::{Places, Position, Staged, StateMachine, StateView, Txn, applied};
-use crate::log::{Log, synced};
+use crate::log::{CommandReader, Log, synced};
 use crate::types::{
     CommittedLeaderId, Entry, EntryPayload, LogId, Membership, Reply, SnapshotMeta,
     StoredMembership, TypeConfig,
@@ -188,9 +188,10 @@ impl Adapter {
         if let Some(error) = self.log.broken() {
             return Err(io::Error::other(error.clone()));
         }
-        let mut replies = Vec::new();
+        let (mut replies, mut commands) = (Vec::new(), CommandReader::new(last));
         let mut items = items.into_iter().peekable();
         while let Some((entry, responder)) = items.next() {
+            let entry = commands.complete(&self.log, entry)?;
             let reply = self.apply_one(entry, responder.is_some())?;
             replies.extend(responder.map(|responder| (responder, reply)));
             self.serve_checkpoint()?;

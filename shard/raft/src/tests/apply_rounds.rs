@@ -7,16 +7,19 @@ use std::sync::Arc;
 use caucus_engine::Error;
 use caucus_engine::memory::MemoryEngine;
 use caucus_sync::watch;
-use futures::stream;
-use openraft::storage::RaftStateMachine;
+use futures::{StreamExt, stream};
+use openraft::storage::{RaftLogReader, RaftStateMachine};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::support::{LogFixture, Tape, Taped, entry};
+use super::support::{LogFixture, Tape, Taped, append, described, entry};
+use crate::log::LogHandle;
 use crate::state::{Adapter, StateView};
 
 /// A follower's state machine, with no proposer waiting for replies.
 struct ApplyingFollower {
     adapter: Adapter,
     engine: MemoryEngine,
+    log: LogHandle,
     taped: watch::Receiver<Taped>,
     _rig: LogFixture,
 }
@@ -32,8 +35,9 @@ impl ApplyingFollower {
         let (tape, taped) = Tape::new();
         let places = rig.places.clone();
         ApplyingFollower {
-            adapter: Adapter::open(Box::new(tape), view, log, places).unwrap(),
+            adapter: Adapter::open(Box::new(tape), view, log.clone(), places).unwrap(),
             engine,
+            log: LogHandle(log),
             taped,
             _rig: rig,
         }
@@ -59,4 +63,26 @@ async fn failed_state_write_prevents_snapshots_and_applies() {
         assert!(follower.adapter.get_current_snapshot().await.is_err());
     }
     assert!(follower.apply(4..=4).await.is_err());
+}
+
+/// The backlog exceeds the tail cache, so its pages come from both the engine and the cache.
+#[tokio::test]
+async fn a_backlog_is_applied_without_holding_its_commands() {
+    let mut follower = ApplyingFollower::new();
+    let command = |index: u64| vec![index as u8; if index == 7 { 0 } else { 300 << 10 }];
+    let entries = (1..=40).map(|index| entry(1, index, &command(index)));
+    let flushed = append(&mut follower.log, entries.collect()).await;
+    flushed.await.unwrap();
+    let backlog = follower.log.entries_stream(1..41).await;
+    let backlog: Vec<_> = backlog.map(Result::unwrap).collect().await;
+    assert_eq!(backlog.len(), 40);
+    assert!(backlog.iter().all(|it| described(it).2.is_empty()));
+
+    let items = backlog.into_iter().map(|it| Ok((it, None)));
+    follower.adapter.apply(stream::iter(items)).await.unwrap();
+    let hash = (1..=40).fold(0, |hash, index| xxh3_64_with_seed(&command(index), hash));
+    assert_eq!(follower.taped.borrow().hash, hash);
+
+    let missing = [Ok((entry(1, 41, b""), None))];
+    assert!(follower.adapter.apply(stream::iter(missing)).await.is_err());
 }
