@@ -331,6 +331,7 @@ impl Router {
             return before;
         }
         planted::at(planted::ROUTER_MAP);
+        shared.followers.retain_groups_of(&map);
         let table = Arc::new(RoutingTable::new(map, &shared.links, before.as_deref()));
         shared.table.store(Some(table.clone()));
         Some(table)

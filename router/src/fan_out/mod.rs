@@ -13,7 +13,7 @@ pub(crate) mod sender;
 
 use std::collections::{BTreeSet, HashMap};
 
-use caucus_ring::GroupId;
+use caucus_ring::{ClusterMap, GroupId};
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Mutex, watch};
 use tokio::sync::mpsc;
@@ -41,5 +41,12 @@ impl GroupFollowers {
     /// Allocates a group watch id.
     pub(crate) fn next(&self) -> GroupWatchId {
         self.last.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Releases the followers of removed groups. Each task ends once its last watch has left it. The idle follower of an
+    /// existing group must stay, because its frontier may not decrease.
+    pub(crate) fn retain_groups_of(&self, map: &ClusterMap) {
+        let mut followers = self.followers.lock().expect("the mutex is not poisoned");
+        followers.retain(|group, _| map.group(*group).is_some());
     }
 }

@@ -149,7 +149,7 @@ impl GroupFollower {
             let not_before = self.next_request_at();
             tokio::select! {
                 command = commands.recv() => {
-                    let Some(command) = command else { return };
+                    let Some(command) = command else { break };
                     self.take(command);
                     while let Ok(command) = commands.try_recv() {
                         self.take(command);
@@ -167,6 +167,11 @@ impl GroupFollower {
                 () = sleep_until(not_before), if pauses => {}
             }
             self.promote();
+        }
+        // A removed group must not remain in the lag table or among the stalled groups.
+        self.group_watches = GroupWatches::default();
+        if let Some(router) = self.router.upgrade() {
+            self.review_progress(&router);
         }
     }
 

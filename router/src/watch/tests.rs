@@ -3,6 +3,7 @@
 mod crowds;
 mod holds;
 mod pins;
+mod removed_groups;
 
 use std::sync::Arc;
 use std::time::Duration;
