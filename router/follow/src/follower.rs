@@ -246,6 +246,12 @@ impl Follower {
         older != *state
     }
 
+    /// Whether this node knows that the cluster has format level 14.
+    pub(crate) fn has_level_14(&self) -> bool {
+        let map = self.router.map();
+        map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_6))
+    }
+
     pub(crate) fn own_history(&self) -> OwnHistory {
         let (known, lost_nodes) = (self.accounts.now().clone(), self.router.lost_node_count());
         OwnHistory {

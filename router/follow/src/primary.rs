@@ -56,8 +56,13 @@ impl Follower {
         Ok(ticket.branches(own.as_ref()).is_some())
     }
 
-    /// Stops all writes for a standby's promotion, and returns the last revision.
-    pub async fn demote(&self, ticket: &Ticket) -> Result<u64, FollowError> {
+    /// Stops all writes for a standby's promotion, and returns the last revision. From format level 14, a forced
+    /// promotion of the demoted cluster deposes the standby through `successor`.
+    pub async fn demote(
+        &self,
+        ticket: &Ticket,
+        successor: &SourceOptions,
+    ) -> Result<u64, FollowError> {
         // Nodes learn of the first version of the accounts only from their next report. With a change of its own, that
         // delay precedes the pause of writes.
         self.update(|state| {
@@ -74,6 +79,10 @@ impl Follower {
             }
             Phase::Primary => {
                 state.begin_demotion(ticket);
+                // An earlier release would keep that rival after an abort.
+                if self.has_level_14() {
+                    state.remember_standby(ticket, successor);
+                }
                 Ok(())
             }
             Phase::Demoting | Phase::Demoted => refused("another standby is being promoted"),
@@ -95,6 +104,7 @@ impl Follower {
             if state.is_demoted_by(ticket) {
                 state.enter(Phase::Opening);
                 state.successor = None;
+                state.forget_standby(ticket);
             }
             if !is_withdrawn(state, ticket) {
                 state.withdrawn.retain(|it| it.follower != ticket.follower);
@@ -120,6 +130,7 @@ impl Follower {
                 Succession::Contested => return refused(CONTESTED),
                 Succession::Follows => {
                     state.enter(Phase::Following);
+                    state.forget_standby(ticket);
                     (state.source, state.successor) = (Some(successor.clone()), None);
                     (state.source_id, state.skipped, state.diverged_at) = Default::default();
                     state.lineage = ticket.valid_lineage().cloned();

@@ -1,5 +1,5 @@
 //! The stores that a former primary must stop if it accepts writes again: a source that it had not reached yet, and the
-//! cluster that has deposed it.
+//! cluster that has demoted or deposed it.
 
 use prost::Message;
 
@@ -79,6 +79,18 @@ impl FollowState {
         self.enter(Phase::Demoting);
         (self.successor, self.is_complete) = (Some(ticket.stored()), true);
         self.suspend_hand_over();
+        self.forget_standby(ticket);
+    }
+
+    /// Makes the sender of a ticket a rival, unless `options` are empty.
+    pub(crate) fn remember_standby(&mut self, ticket: &Ticket, options: &SourceOptions) {
+        if options.kind() == SourceKind::Caucus && !options.endpoints.is_empty() {
+            self.add_rival(options.clone(), format!("{:016x}", ticket.follower), 0);
+        }
+    }
+
+    /// Removes the sender of a ticket from the rivals.
+    pub(crate) fn forget_standby(&mut self, ticket: &Ticket) {
         let standby = format!("{:016x}", ticket.follower);
         self.rivals.retain(|it| !it.id.starts_with(&standby));
     }
@@ -87,9 +99,7 @@ impl FollowState {
     pub(crate) fn depose(&mut self, ticket: &Ticket, options: &SourceOptions, shared: u64) {
         self.enter(Phase::Deposed);
         self.suspend_hand_over();
-        if options.kind() == SourceKind::Caucus && !options.endpoints.is_empty() {
-            self.add_rival(options.clone(), format!("{:016x}", ticket.follower), 0);
-        }
+        self.remember_standby(ticket, options);
         let mut stored = ticket.stored();
         stored.accounts.clone_from(&ticket.accounts);
         self.successor = Some(stored);

@@ -32,7 +32,7 @@ pub struct PromotionStep {
     /// The standby's attempt.
     #[prost(message, required, tag = "1")]
     pub ticket: Ticket,
-    /// For a hand-over: the options with which the former primary reaches the new one.
+    /// For a demotion or a hand-over: the options with which the former primary reaches the new one.
     #[prost(message, optional, tag = "2")]
     pub successor: Option<SourceOptions>,
 }
@@ -189,7 +189,8 @@ impl Source for PrimarySource {
 
     fn fence<'a>(&'a self, ticket: &'a Ticket) -> SourceResult<'a, u64> {
         Box::pin(async move {
-            let demoted: PrimaryDemoted = self.step("demote", ticket, None).await?;
+            let successor = Some(self.reversed_options(ticket));
+            let demoted: PrimaryDemoted = self.step("demote", ticket, successor).await?;
             Ok(demoted.revision)
         })
     }

@@ -32,13 +32,14 @@ pub(super) async fn retain(call: HttpCall<'_>) -> Result<Answer, Problem> {
 pub(super) async fn demote(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let follower = admit(frontend, deadline).await?;
-    let ticket = read_step(call.payload).await?.ticket;
+    let PromotionStep { ticket, successor } = read_step(call.payload).await?;
     if frontend.standby_history(deadline).await? != ticket.source_id {
         return Err(invalid(
             "the source is another cluster or has been restored",
         ));
     }
-    let demoted = follower.demote(&ticket);
+    let successor = successor.unwrap_or_default();
+    let demoted = follower.demote(&ticket, &successor);
     let revision = run(frontend, ("demote", &ticket), demoted, deadline).await?;
     Ok(encoded(&PrimaryDemoted { revision }))
 }

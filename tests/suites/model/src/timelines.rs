@@ -7,6 +7,7 @@ use crate::case::{ModelCase, cases};
 use crate::checker::TransitionSystem;
 
 const TWO_PRIMARIES: &str = "two primaries accept writes after a contact";
+const NO_CONTACT: &str = "a demoted cluster and its successor accept writes without a contact";
 const HEIR_DEPOSED: &str = "a promotion deposes its own descendant";
 const MIXED: &str = "a copy mixes two histories";
 const NEEDLESS_STOP: &str = "a follower stops although its stream was never interrupted";
@@ -35,6 +36,10 @@ struct TimelineRules {
     /// Whether the operator only restores and resumes, and a restore leaves no trace but a lower revision.
     is_etcd: bool,
     stores_divergence: bool,
+    /// Whether the operator may end a new primary's attempts to reach its former source.
+    stops: bool,
+    /// Whether a demoted cluster stores its standby as the receiver of its own hand-over.
+    remembers_standby: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -52,7 +57,7 @@ use TimelineRole::{Demoted, Deposed, Diverged, Following, Primary};
 #[derive(Clone, Copy, Debug, Default, Hash)]
 struct TimelineCluster {
     role: TimelineRole,
-    /// The followed cluster, or the one that a primary has yet to notify.
+    /// The followed cluster, or the one that a primary or a demoted cluster must notify of its promotion.
     source: Option<u8>,
     is_streaming: bool,
     revision: u8,
@@ -87,6 +92,7 @@ enum TimelineAction {
     Promote,
     Force,
     Restore,
+    Stop,
     Follow(u8),
     Discard(u8),
 }
@@ -213,7 +219,8 @@ impl TimelineRules {
         let source = usize::from(s.clusters[at].source?);
         require(!self.is_etcd && s.clusters[source].role == Primary && self.poll(s, at)?)?;
         self.apply(s, at)?;
-        (s.clusters[source].role, s.clusters[source].source) = (Demoted(at as u8), None);
+        s.clusters[source].role = Demoted(at as u8);
+        s.clusters[source].source = self.remembers_standby.then_some(at as u8);
         s.planned |= s.fork(at, s.clusters[at].revision);
         (s.clusters[at].role, s.clusters[at].is_streaming) = (Primary, false);
         Some(())
@@ -221,6 +228,11 @@ impl TimelineRules {
 
     fn force(self, s: &mut TimelineState, at: usize) -> Option<()> {
         require(!self.is_etcd && s.clusters[at].role != Primary)?;
+        if let Demoted(standby) = s.clusters[at].role {
+            let successor = s.clusters[usize::from(standby)];
+            let meets = successor.source == Some(at as u8) || s.clusters[at].source.is_some();
+            s.fail_if(successor.role == Primary && !meets, NO_CONTACT);
+        }
         s.forced |= s.fork(at, s.clusters[at].revision);
         let (own, above) = (&mut s.clusters[at], s.forced.count_ones() as u8 * SKIP);
         (own.role, own.is_streaming) = (Primary, false);
@@ -284,6 +296,10 @@ impl TimelineRules {
             TimelineAction::Promote => self.promote(self.charge(s)?, at),
             TimelineAction::Force => self.force(self.charge(s)?, at),
             TimelineAction::Restore => self.restore(self.charge(s)?, at),
+            TimelineAction::Stop => {
+                require(self.stops && s.clusters[at].role == Primary)?;
+                self.charge(s)?.clusters[at].source.take().map(drop)
+            }
             TimelineAction::Follow(to) => self.follow(self.charge(s)?, at, to, false),
             TimelineAction::Discard(to) => self.follow(self.charge(s)?, at, to, true),
         }
@@ -323,6 +339,7 @@ impl TransitionSystem for TimelineRules {
             A::Promote,
             A::Force,
             A::Restore,
+            A::Stop,
         ];
         for action in sources.chain(contacts).chain(others) {
             for at in 0..CLUSTERS {
@@ -356,6 +373,8 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         ends_at_promotion: true,
         is_etcd: false,
         stores_divergence: true,
+        stops: false,
+        remembers_standby: true,
     };
     cases! {
         "AE correct: two standbys": Holds, star;
@@ -363,6 +382,8 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         "AE correct: two standbys and five commands": HoldsSlow, star, commands = 5;
         "AE correct: a chain and five commands": HoldsSlow, star, commands = 5, is_chain = true;
         "AE correct: a restored etcd": Holds, star, is_etcd = true;
+        "AE correct: a stop precedes the hand-over": Holds, star, stops = true;
+        "AE wrong: a demoted cluster cannot reach its standby": Fails(NO_CONTACT), star, stops = true, remembers_standby = false;
         "AE wrong: a hand-over compares the numbers of promotions": Fails(TWO_PRIMARIES), star, compares = false;
         "AE wrong: a late hand-over takes effect": Fails(HEIR_DEPOSED), star, ignores_known = false;
         "AE wrong: only the receiver of a hand-over yields": Fails(TWO_PRIMARIES), star, sender_yields = false;

@@ -3,6 +3,7 @@
 
 mod bank;
 mod clients;
+mod demoted;
 mod losses;
 mod migration;
 mod promotion;

@@ -154,7 +154,8 @@ fn effect_on_source(status: &Value) -> String {
                 .to_owned();
         }
         None => {
-            return "This cluster cannot fence its successor, so both may accept writes."
+            return "This cluster deposes the standby that has demoted it at their next contact. If it lacked format level 14 \
+                    at the demotion, or that standby ran a release before 0.6.0, both may accept writes."
                 .to_owned();
         }
     };

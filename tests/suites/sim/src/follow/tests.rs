@@ -9,7 +9,7 @@ use std::sync::{Arc, MutexGuard, PoisonError, mpsc};
 use bytes::Bytes;
 use caucus_api::placement::MoveVnodes;
 use caucus_api::placement::operate::Operation;
-use caucus_follow::{FollowError, FollowState, Follower, Phase, SourceOptions, Ticket};
+use caucus_follow::{FollowError, FollowState, Follower, Phase, SourceKind, SourceOptions, Ticket};
 use caucus_ring::GroupId;
 
 use super::link::SimSource;
@@ -183,10 +183,37 @@ fn a_primary_without_users_changes_its_accounts_before_it_is_demoted() {
     };
     let phases = FollowCase::new().call(|follower| async move {
         let changed = follower.wait_for(|state| *state != FollowState::default());
-        let (first, demoted) = tokio::join!(changed, follower.demote(&ticket));
+        let successor = SourceOptions::default();
+        let (first, demoted) = tokio::join!(changed, follower.demote(&ticket, &successor));
         demoted.map(|_| [first.phase(), follower.state().phase()])
     });
     assert_eq!(phases, Ok([Phase::Primary, Phase::Demoted]));
+}
+
+#[test]
+fn an_aborted_promotion_leaves_no_rival() {
+    let ticket = Ticket {
+        follower: 7,
+        attempt: 1,
+        promotions: 1,
+        ..Ticket::default()
+    };
+    let successor = SourceOptions {
+        kind: SourceKind::Caucus.into(),
+        endpoints: vec!["standby".to_owned()],
+        ..SourceOptions::default()
+    };
+    let (rivals, state) = FollowCase::new().call(|follower| async move {
+        follower.demote(&ticket, &successor).await.unwrap();
+        let rivals = follower.state().rivals.len();
+        follower.reinstate(&ticket).await.unwrap();
+        (
+            rivals,
+            follower.wait_for(|it| it.phase() == Phase::Primary).await,
+        )
+    });
+    assert_eq!(rivals, 1);
+    assert!(state.rivals.is_empty() && state.source.is_none());
 }
 
 /// A move takes a revision. The cluster is still behind the source, but its oracle has reserved revisions beyond it.
