@@ -33,6 +33,8 @@ const SMALL_CLUSTER_NODES: usize = 10;
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 /// The age at which the next report of a node is overdue.
 const REPORT_CURRENT_FOR: Duration = Duration::from_millis(1500);
+/// The time for which a delayed deposition holds back new moves. The new primary repeats its request sooner.
+const DEPOSITION_HOLD: Duration = Duration::from_secs(30);
 
 pub(crate) struct Reports {
     view: Arc<CatalogView>,
@@ -231,6 +233,9 @@ impl Reports {
             disputed: repairs::disputed_groups(catalog, |node| known.get(&node)),
             overflowed: work.progress.overflowed(now),
             led_for: liveness.age(now),
+            is_deposing: work
+                .deposition_at
+                .is_some_and(|at| now < at + DEPOSITION_HOLD),
             oracle: catalog
                 .placement()
                 .and_then(|it| Some(it.replica(self.replica)?.node)),
@@ -289,6 +294,12 @@ impl Reports {
         }
         health.awaits_sizes = health.led_for < crate::progress::SIZES_KNOWN_AFTER;
         health
+    }
+
+    /// Records that moves delay a deposition of this cluster.
+    pub(crate) fn record_deposition(&self, term: u64) {
+        let now = (self.clock)();
+        self.of(&mut self.lock(), term, now).1.deposition_at = Some(now);
     }
 
     /// Records a round of the scheduler.

@@ -30,6 +30,8 @@ pub(crate) struct LoadTracker {
     pub(crate) progress: WorkTracker,
     pub(crate) copies: CopyTracker,
     pub(crate) reserves: DiskReserves,
+    /// The last time at which moves delayed a deposition.
+    pub(crate) deposition_at: Option<Duration>,
     /// By vnode and group. The group is 0 unless the vnode is split.
     vnodes: BTreeMap<(Vnode, u32), VnodeLoadRecord>,
     keys: BTreeMap<NodeId, Vec<KeyLoad>>,

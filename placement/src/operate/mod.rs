@@ -125,7 +125,7 @@ impl Placement {
             Operation::SetRoute(request) => return self.set_route(request).await,
             Operation::ChangeAccounts(request) => return self.change_accounts(request).await,
             Operation::Holds(request) => return self.holds(request).await,
-            Operation::Follow(request) => return self.follow(request).await,
+            Operation::Follow(request) => return self.follow(request, term).await,
             Operation::SetReplication(factor) => Command::SetReplication(*factor),
             Operation::ReserveStop(it) => Command::ReserveStop(NodeId(it.node), it.seconds),
             Operation::ReleaseStop(number) => Command::ReleaseStop(*number),

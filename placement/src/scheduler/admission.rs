@@ -137,7 +137,7 @@ impl<'a> Constraints<'a> {
                 Some(Hold::FormatLevel)
             }
             Action::Command(command)
-                if self.catalog.accounts().following().is_active
+                if (self.catalog.accounts().following().is_active || self.health.is_deposing)
                     && matches!(
                         command,
                         Command::BeginMove(_)

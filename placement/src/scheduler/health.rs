@@ -26,6 +26,8 @@ pub(crate) struct Health {
     pub(crate) awaits_reports: bool,
     /// Whether this leader is too new to know the sizes of all vnodes, without which every copy seems to fit.
     pub(crate) awaits_sizes: bool,
+    /// Whether a deposition of this cluster waits for the end of all moves.
+    pub(crate) is_deposing: bool,
     pub(crate) impaired: BTreeMap<NodeId, NodeImpairment>,
     /// The nodes whose disk has recently filled up while they received a replica.
     pub(crate) overflowed: BTreeSet<NodeId>,

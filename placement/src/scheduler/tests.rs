@@ -97,6 +97,16 @@ fn switches_stop_only_their_policies() {
 }
 
 #[test]
+fn a_delayed_deposition_holds_back_new_moves() {
+    let catalog = serving(64, 4);
+    let mut health = healthy(&catalog, &Weights::default());
+    health.is_deposing = true;
+    let constraints = Constraints::new(&catalog, &health, PlannerLimits::default());
+    let found = holds(MOVERS, &vnode_move(&catalog, 1, 2), &constraints);
+    assert_eq!(found, [Some(Hold::Following); 4]);
+}
+
+#[test]
 fn unfit_groups_and_nodes_hold_back_operators_too() {
     let catalog = serving(64, 4);
     let mut health = healthy(&catalog, &Weights::default());

@@ -146,6 +146,7 @@ impl Follower {
         let changed = self.update(change).await;
         if matches!(&changed, Err(FollowError::Refused(why)) if why != CONTESTED)
             && !self.is_active()
+            && !self.has_level_14()
         {
             // Moves prevent the change. The standby repeats its request.
             _ = self.abort_moves().await;
@@ -153,7 +154,8 @@ impl Follower {
         changed.map(drop)
     }
 
-    /// Aborts the moves for a hand-over. The abort pauses rebalancing, so that no new move delays the hand-over.
+    /// Aborts the moves for a hand-over, which a placement leader of release 0.5.0 does not do itself. The abort pauses
+    /// rebalancing, so that no new move delays the hand-over.
     async fn abort_moves(&self) -> FollowResult {
         if !self.current_map().await?.pending().is_paused {
             tokio::spawn(self.clone().resume_after_hand_over());

@@ -83,7 +83,7 @@ pub enum FormatLevel {
     /// - Transactions: a group that only contributes small reads stays out of two-phase commit.
     /// - Leases: the end of a lease ignores the copies of a move, and only a serving home reports a lease as missing.
     ///   Revocations have request IDs.
-    /// - Promotions: a demoted primary stores its standby as a rival.
+    /// - Promotions: a demoted primary stores its standby as a rival. A deposition does not pause rebalancing.
     Release0_6 = 14,
 }
 

@@ -356,7 +356,7 @@ fn a_leader_change_of_the_primary_consumes_no_retained_revisions_of_the_standby(
 }
 
 #[test]
-fn rebalancing_resumes_after_a_deposition_during_a_move() {
+fn a_deposition_aborts_a_move_without_pausing_rebalancing() {
     let options = Options::nodes(1).set("cluster.groups=4");
     let first = DevCluster::start(options.set("balance.bytes_per_second=65536"));
     let second = new_cluster(1);
@@ -373,9 +373,26 @@ fn rebalancing_resumes_after_a_deposition_during_a_move() {
 
     run(&second, "follow promote --force --yes").succeeds();
     await_phase(&first, "deposed");
-    wait_until("the end of the pause", LIMIT, || {
-        rebalancing()["paused"] == false
+    wait_until("the end of the move", LIMIT, || {
+        count(&rebalancing()["moves"]) == 0
     });
+    assert_eq!(rebalancing()["paused"], false);
+    run(&first, "rebalance pause").succeeds();
+    let events = wait_for("the operator's pause", LIMIT, || {
+        let events = first
+            .client(1)
+            .get("/v1/events?limit=10000")
+            .done()
+            .to_string();
+        events.contains("rebalancing_paused").then_some(events)
+    });
+    assert_eq!(
+        events.matches(r#""rebalancing_paused""#).count(),
+        1,
+        "{events}"
+    );
+    assert!(!events.contains("rebalancing_resumed"), "{events}");
+    assert_eq!(rebalancing()["paused"], true);
 }
 
 #[test]
