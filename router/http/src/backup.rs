@@ -1,5 +1,6 @@
 //! Exports the store's contents for backups, and restores them. The backup file format belongs to `caucus backup`.
 
+mod attributes;
 mod contents;
 mod guard;
 mod metadata;
@@ -19,7 +20,6 @@ use caucus_ring::{FormatLevel, Revision};
 use caucus_router::{Completion, Error};
 use futures::future::BoxFuture;
 use http::StatusCode;
-use prost::Message as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -37,8 +37,6 @@ pub type Backups = Arc<dyn Fn() -> BoxFuture<'static, Result<Value, String>> + S
 
 /// The maximum body size of `POST /v1/restore`. It fits the largest entry, or many small ones.
 const RESTORED_BYTES_MAX: usize = backup::ENTRY_BYTES_MAX + (2 << 20);
-/// The maximum size of a record that fits into a backup with any key.
-const RECORD_BYTES_MAX: usize = backup::ENTRY_BYTES_MAX - 2 * limits::KEY_BYTES_MAX;
 /// The largest integer that JSON numbers represent exactly.
 const REVISION_MAX: u64 = 1 << 53;
 
@@ -233,12 +231,11 @@ async fn put_all(
     let mut arrived = BytesMut::from(payload.read().await?);
     let (mut writes, mut applied, mut index) = (Vec::new(), Vec::new(), 0);
     let bad = |error: backup::BadEntry| invalid(error.to_string());
-    // An administrator must be able to restore whatever an earlier release has stored.
     let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
     let is_admin = frontend.judge(&admin) == Some(Ok(()));
     while let Some(entry) = backup::take(&mut arrived).map_err(bad)? {
-        if !is_admin && let Some(Kind::Key(item)) = &entry.kind {
-            check_attributes(item)?;
+        if let Some(Kind::Key(item)) = &entry.kind {
+            attributes::check(item, is_admin)?;
         }
         let guard = EntryGuard::new(index, entry.kind.as_ref().filter(|_| is_guarded));
         index += 1;
@@ -286,26 +283,6 @@ async fn put_all(
     }))
 }
 
-/// Rejects a record that would make all backups fail once its value has the maximum size.
-fn check_attributes(item: &Item) -> Result<(), Problem> {
-    // A journal can be as large as a znode's data, but a restore never stores it.
-    let is_journal = znode::is_journal(&item.key);
-    let record = item.record.as_ref();
-    let record = record.filter(|record| !(is_journal && znode::is_part(record)));
-    let bytes = record.map_or(0, |record| record.encoded_len() - record.value.len());
-    let limit = match znode::root_of(&item.key) {
-        Some(_) => RECORD_BYTES_MAX - limits::ZNODE_BYTES_MAX,
-        None => RECORD_BYTES_MAX - limits::VALUE_BYTES_MAX,
-    };
-    if bytes <= limit {
-        return Ok(());
-    }
-    let why = format!(
-        "a record has {bytes} bytes of content type and ACLs; the limit without the `admin` privilege is {limit}"
-    );
-    Err(Problem::new(Code::ValueTooLarge, why))
-}
-
 fn put_of(item: Item, granted: Option<Revision>) -> Result<Write, Problem> {
     let record = item.record.unwrap_or_default();
     if record.value.len() > limits::VALUE_BYTES_MAX {
@@ -329,68 +306,4 @@ fn put_of(item: Item, granted: Option<Revision>) -> Result<Write, Problem> {
     };
     let key = key::checked(item.key)?;
     Ok(kv::write_of(key, None, WriteAction::Put(put)))
-}
-
-#[cfg(test)]
-mod tests {
-    use caucus_api::shard::{Directory, Record, ZnodeJournal, znode_journal};
-
-    use super::*;
-
-    #[test]
-    fn a_restored_record_leaves_room_for_the_largest_value() {
-        for (prefix, value_bytes, bytes, fits) in [
-            ("/@zk/t/", limits::ZNODE_BYTES_MAX, 3 << 19, true),
-            ("/@zk/t/", limits::ZNODE_BYTES_MAX, 2 << 20, false),
-            ("/", limits::VALUE_BYTES_MAX, 10 << 20, true),
-            ("/", limits::VALUE_BYTES_MAX, 21 << 19, false),
-        ] {
-            let mut key = prefix.as_bytes().to_vec();
-            key.resize(limits::KEY_BYTES_MAX, b'k');
-            let item = Item {
-                key: key.into(),
-                record: Some(Record {
-                    content_type: "x".repeat(bytes),
-                    value: vec![0; value_bytes].into(),
-                    ..Record::default()
-                }),
-            };
-            assert_eq!(check_attributes(&item).is_ok(), fits);
-            let entry = backup::Entry::from(Kind::Key(item));
-            assert_eq!(entry.encoded_len() <= backup::ENTRY_BYTES_MAX, fits);
-        }
-    }
-
-    #[test]
-    fn only_a_discarded_journal_is_exempt_from_the_attribute_limit() {
-        let change = znode_journal::Change {
-            path: vec![b'a'; 4000].into(),
-            ..znode_journal::Change::default()
-        };
-        let journal = ZnodeJournal {
-            changes: vec![change; 1000],
-            ..ZnodeJournal::default()
-        };
-        let directory = Directory {
-            journal: Some(journal.into()),
-            ..Directory::default()
-        };
-        let large = Record {
-            directory: Some(directory.into()),
-            ..Record::default()
-        };
-        let plain = Record {
-            content_type: "x".repeat(2 << 20),
-            ..Record::default()
-        };
-        let root = znode::root("main");
-        for (key, record, is_exempt) in [
-            (znode::journal(&root), large.clone(), true),
-            (znode::directory(&root, b"/a"), large, false),
-            (znode::journal(&root), plain, false),
-        ] {
-            let record = Some(record);
-            assert_eq!(check_attributes(&Item { key, record }).is_ok(), is_exempt);
-        }
-    }
 }

@@ -44,8 +44,16 @@ pub const UNKNOWN_TTL_S: u64 = 60;
 /// The media type of a stream of entries.
 pub const MEDIA_TYPE: &str = "application/vnd.caucus.backup";
 
-/// The maximum size of an entry: a key, the data of the largest znode, and some overhead.
-pub const ENTRY_BYTES_MAX: usize = crate::limits::ZNODE_BYTES_MAX + (2 << 20);
+/// The maximum size of an attribute that an ordinary write stores in a record: a content type or an ACL.
+pub const ORDINARY_ATTRIBUTE_BYTES_MAX: usize = 2 << 20;
+/// The maximum total size of a record's larger attributes, which only a restore can store.
+pub const LARGE_ATTRIBUTES_BYTES_MAX: usize = 12 << 20;
+/// The maximum size of an entry: the data of the largest znode, large attributes, three ordinary ones, and the key with
+/// all other fields. No write can therefore make a restored record too large for a backup.
+pub const ENTRY_BYTES_MAX: usize = crate::limits::ZNODE_BYTES_MAX
+    + LARGE_ATTRIBUTES_BYTES_MAX
+    + 3 * ORDINARY_ATTRIBUTE_BYTES_MAX
+    + (1 << 20);
 /// The maximum size of an entry's length prefix.
 const LENGTH_BYTES_MAX: usize = 10;
 

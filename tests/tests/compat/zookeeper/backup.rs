@@ -1,6 +1,8 @@
 //! A znode tree is restored from a backup with its versions, zxids and sequence numbers, and without the ephemeral znodes
 //! of ended sessions.
 
+use caucus_api::backup::{Entry, Kind, LARGE_ATTRIBUTES_BYTES_MAX};
+use caucus_api::shard::{Item, Record, Znode, ZnodeAcl};
 use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper::client::Client;
@@ -134,4 +136,74 @@ fn refuses_parts_of_a_tree(cluster: &DevCluster, folder: &str) {
         let value = run_at(&cluster.endpoints(), &["kv", "get", key]).succeeds();
         assert_eq!(value, "/b");
     }
+}
+
+/// Returns the body of a restore of `/a`, which everyone may write, and whose ACL has about `bytes`.
+fn znode_with_acl_of(bytes: usize) -> Vec<u8> {
+    let entry = |scheme: &str, id: String| ZnodeAcl {
+        permissions: 31,
+        scheme: scheme.to_owned(),
+        id,
+    };
+    let znode = Znode {
+        acl: vec![
+            entry("world", "anyone".to_owned()),
+            entry("digest", "x".repeat(bytes)),
+        ],
+        ..Znode::default()
+    };
+    let record = Record {
+        version: 1,
+        znode: Some(znode.into()),
+        ..Record::default()
+    };
+    let item = Item {
+        key: "/@zk/main/a".into(),
+        record: Some(record),
+    };
+    let mut body = Default::default();
+    Entry::from(Kind::Key(item)).append(&mut body);
+    body.to_vec()
+}
+
+#[test]
+fn a_restored_znode_with_the_largest_acl_fits_into_backups_after_a_write() {
+    let directory = tempfile::tempdir().expect("a folder");
+    let folder = directory.path().join("backups").display().to_string();
+    let [cluster, target] = [1; 2].map(|nodes| DevCluster::start(Options::nodes(nodes)));
+    run(async {
+        let client = Client::open(&address(&cluster, 1), SESSION_MS).await;
+        assert!(
+            call(&mut client.expect("a session"), create("/a", 0))
+                .await
+                .is_ok()
+        );
+    });
+    let mut http = cluster.client(1);
+    let mut restore = |bytes| {
+        let body = znode_with_acl_of(bytes);
+        let response = http.request("POST", "/v1/restore?timeout=60", &[], &body);
+        response.expect("a response")
+    };
+    restore(LARGE_ATTRIBUTES_BYTES_MAX - 1000).done();
+    let refused = restore(LARGE_ATTRIBUTES_BYTES_MAX);
+    let data = "d".repeat(1 << 20);
+    let written = http.request(
+        "PUT",
+        "/v1/kv/%2F@zk%2Fmain%2Fa?timeout=60",
+        &[],
+        data.as_bytes(),
+    );
+    written.expect("a response").done();
+
+    let command = |cluster: &DevCluster, command: &str| {
+        run_at(&cluster.endpoints(), &format!("{command} --timeout 60")[..]).succeeds()
+    };
+    command(&cluster, &format!("backup create {folder}"));
+    command(&target, &format!("restore {folder}"));
+    let read = target
+        .client(1)
+        .request("GET", "/v1/kv/%2F@zk%2Fmain%2Fa?raw&timeout=60", &[], b"");
+    assert!(read.expect("a response").text() == data);
+    assert_eq!(refused.problem_code(), "value_too_large");
 }
