@@ -29,6 +29,11 @@ pub enum SourceError {
         "this cluster is too far behind to catch up without stalling the source, and needs a new copy"
     )]
     TooFarBehind,
+    /// The changes of this revision exceed the memory limit of a stream.
+    #[error(
+        "the source's revision {0} is too large to replicate, so this cluster needs a new copy"
+    )]
+    OversizedRevision(u64),
     /// The source has rejected the request, or the options are invalid. The text names the cause.
     #[error("{0}")]
     Refused(String),

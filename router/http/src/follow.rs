@@ -246,7 +246,9 @@ fn problem(error: FollowError) -> Problem {
         FollowError::Pending(_) => Code::Deadline,
         FollowError::Superseded => Code::Conflict,
         FollowError::Source(SourceError::Refused(_)) => Code::InvalidRequest,
-        FollowError::Source(SourceError::Compacted | SourceError::TooFarBehind) => Code::Compacted,
+        FollowError::Source(
+            SourceError::Compacted | SourceError::TooFarBehind | SourceError::OversizedRevision(_),
+        ) => Code::Compacted,
         FollowError::Source(SourceError::Unavailable(_)) | FollowError::Unavailable(_) => {
             Code::Unavailable
         }

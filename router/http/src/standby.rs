@@ -179,9 +179,10 @@ pub(crate) async fn copy_rules(
 ) -> Result<(), Problem> {
     let failed = |error: SourceError| match error {
         SourceError::Unavailable(_) => Problem::new(Code::Unavailable, error.to_string()),
-        SourceError::Refused(_) | SourceError::Compacted | SourceError::TooFarBehind => {
-            invalid(error.to_string())
-        }
+        SourceError::Refused(_)
+        | SourceError::Compacted
+        | SourceError::TooFarBehind
+        | SourceError::OversizedRevision(_) => invalid(error.to_string()),
     };
     require(frontend, ClusterPrivilege::Admin, deadline).await?;
     let own_id = frontend.map().ok_or_else(no_map)?.cluster_id().short();

@@ -41,9 +41,11 @@ impl Work<'_> {
             ended = self.monitor() => ended,
         };
         match error {
-            FollowError::Source(cause @ (SourceError::Compacted | SourceError::TooFarBehind))
-                if self.task.source_kind() == Some(SourceKind::Etcd) =>
-            {
+            FollowError::Source(
+                cause @ (SourceError::Compacted
+                | SourceError::TooFarBehind
+                | SourceError::OversizedRevision(_)),
+            ) if self.task.source_kind() == Some(SourceKind::Etcd) => {
                 Box::pin(self.copy_again(&cause.to_string())).await
             }
             error => Err(error),
@@ -98,9 +100,14 @@ impl Work<'_> {
     ) -> FollowResult<(SourceStream<ChangeBatch>, ChangeBatch)> {
         let source = self.source()?;
         let mut stream = source.changes(frontier.saturating_sub(1).max(1));
+        // The copy has the frontier's revision, so a stream that cannot deliver it only prevents the comparison.
+        let unreadable = [
+            SourceError::Compacted,
+            SourceError::OversizedRevision(frontier),
+        ];
         let mut batch = loop {
             match next(&mut stream).await {
-                Err(FollowError::Source(SourceError::Compacted)) => {
+                Err(FollowError::Source(error)) if unreadable.contains(&error) => {
                     return Ok((source.changes(frontier), ChangeBatch::default()));
                 }
                 // A progress notification may precede the frontier's changes.

@@ -211,9 +211,7 @@ impl RevisionAssembler {
         self.pending_bytes += bytes;
         self.response_bytes += bytes;
         if self.pending_bytes > self.bytes_max {
-            // Only a new copy can pass this revision.
-            tracing::warn!(revision, "a revision of etcd is too large to replicate");
-            return Err(SourceError::TooFarBehind);
+            return Err(SourceError::OversizedRevision(revision));
         }
         self.pending.push(change);
         Ok(())
@@ -352,7 +350,7 @@ mod tests {
         assert_eq!(error(compacted), SourceError::Compacted);
         assert_eq!(
             error(response(&[(5, "a"), (5, "b")], true)),
-            SourceError::TooFarBehind
+            SourceError::OversizedRevision(5)
         );
     }
 

@@ -41,6 +41,8 @@ pub(super) struct EtcdModel {
     pub(super) late_fences: u64,
     /// The number of streams that needed a compacted change above their first revision.
     pub(super) overtaken_streams: u64,
+    /// A revision that is too large for a stream, or 0.
+    pub(super) oversized: u64,
 }
 
 impl EtcdModel {
@@ -53,6 +55,7 @@ impl EtcdModel {
             withdrawn: BTreeSet::new(),
             late_fences: 0,
             overtaken_streams: 0,
+            oversized: 0,
         }
     }
 
@@ -164,6 +167,9 @@ impl EtcdModel {
             // A follower opens its stream one revision early, and does not need that revision.
             self.overtaken_streams += u64::from(after + 2 < self.floor);
             return Err(SourceError::Compacted);
+        }
+        if (after + 1..=self.revision()).contains(&self.oversized) {
+            return Err(SourceError::OversizedRevision(self.oversized));
         }
         let batch = |through: u64| ChangeBatch {
             changes: self.changes_between(through - 1, through),

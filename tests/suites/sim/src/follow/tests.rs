@@ -250,6 +250,29 @@ fn a_cluster_that_has_used_revisions_is_refused_with_the_remedy() {
 }
 
 #[test]
+fn an_oversized_revision_causes_only_one_new_copy() {
+    let mut case = FollowCase::new();
+    case.write(&Bytes::new());
+    assert_eq!(case.start(), Ok(()));
+    case.await_copy();
+    // A driver makes at most one copy.
+    let driver = |case: &FollowCase| {
+        let known = case.process().auth_cache.now().clone().unwrap();
+        known.accounts().following().driver
+    };
+    let (before, next) = (driver(&case), case.source.lock().store.revision() + 1);
+    case.source.lock().store.oversized = next;
+    case.write(&Bytes::new());
+    case.run_for(MINUTE);
+    assert!(driver(&case) <= before + 1);
+    case.await_copy();
+
+    case.write(&Bytes::new());
+    case.await_copy();
+    assert!(driver(&case) <= before + 1);
+}
+
+#[test]
 fn following_resumes_after_an_hour_without_the_source() {
     let mut case = FollowCase::new();
     assert_eq!(case.start(), Ok(()));
