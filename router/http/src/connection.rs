@@ -13,8 +13,10 @@ use caucus_access::{
 };
 use caucus_http_wire::{CoalescingStream, HEADERS_BYTES_MAX};
 use caucus_tls::Stream;
+use futures::future::{Either, FutureExt as _};
 use http::header::{CONNECTION, CONTENT_LENGTH};
 use http::{HeaderValue, Method, Request, Response, Version};
+use http_body_util::Either as EitherBody;
 use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -24,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Hooks;
 use super::dispatcher::Dispatcher;
+use super::heartbeat;
 use super::idle::{ConnectionActivity, TrackedBody};
 use super::reply::{Body, whole};
 
@@ -124,9 +127,10 @@ async fn serve_connection(
         let (dispatcher, peer, call) = (dispatcher.clone(), peer.clone(), calls.begin());
         let is_old = request.version() < Version::HTTP_2;
         let is_head = request.method() == Method::HEAD;
+        let has_heartbeats = heartbeat::is_requested(&request);
         // HTTP/1 serves one request at a time, so the limits of a request also bound its connection.
         let budget = (!is_old).then(|| budget.clone());
-        async move {
+        let responding = async move {
             let is_provisional = peer.slot.is_provisional();
             peer.slot.set_busy(true);
             // Boxed because HTTP/2 moves the enclosing future several times before it is polled.
@@ -141,12 +145,9 @@ async fn serve_connection(
             if is_old {
                 announce_close(peer.address, &mut answer, dispatcher.is_leaving());
             }
-            Ok::<_, Infallible>(answer.map(|body| TrackedBody {
-                body,
-                charge,
-                _call: call,
-            }))
-        }
+            answer.map(|body| TrackedBody::new(body, charge, call))
+        };
+        with_heartbeats(responding, has_heartbeats)
     });
     let mut connection = pin!(builder.serve_connection(stream, service));
     let closing = until_closing(&calls, options, (&shutdown, &grace_ended));
@@ -177,6 +178,19 @@ async fn serve_connection(
         let reason = "the node is shutting down, and the grace period has ended";
         log_disconnect(PROTOCOL, from, reason);
     }
+}
+
+/// Adds heartbeats to a response if its request has asked for them.
+fn with_heartbeats(
+    responding: impl Future<Output = Response<TrackedBody>> + Send + 'static,
+    has_heartbeats: bool,
+) -> impl Future<Output = Result<Response<EitherBody<TrackedBody, axum::body::Body>>, Infallible>> {
+    if !has_heartbeats {
+        return Either::Left(responding.map(|response| Ok(response.map(EitherBody::Left))));
+    }
+    let pending = responding.map(|response| response.map(axum::body::Body::new));
+    let responding = heartbeat::respond(pending.boxed()).boxed();
+    Either::Right(responding.map(|response| Ok(response.map(EitherBody::Right))))
 }
 
 /// Waits for a reason to close a connection, and returns whether that reason is the idle timeout.

@@ -29,7 +29,7 @@ pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event
 /// The response header with the position at which a stream starts.
 const START_ID: HeaderName = HeaderName::from_static("caucus-start-id");
 /// nginx and compatible proxies buffer a response unless this header is `no`.
-const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
+pub(crate) const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 /// The framing of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -113,10 +113,20 @@ impl Drop for ActivityGuard {
 
 /// A response body that keeps its request in flight until the body is consumed.
 pub(super) struct TrackedBody {
-    pub(super) body: Body,
+    body: Body,
     /// An HTTP/2 request's share of its connection's budget. The stream is reset if its data would exceed the budget.
-    pub(super) charge: Option<RequestCharge>,
-    pub(super) _call: ActivityGuard,
+    charge: Option<RequestCharge>,
+    _call: ActivityGuard,
+}
+
+impl TrackedBody {
+    pub(super) fn new(body: Body, charge: Option<RequestCharge>, call: ActivityGuard) -> Self {
+        TrackedBody {
+            body,
+            charge,
+            _call: call,
+        }
+    }
 }
 
 /// Response data that counts against its connection's budget until `h2` has written it.

@@ -27,6 +27,7 @@ mod dispatcher;
 mod follow;
 mod frames;
 mod handler;
+mod heartbeat;
 mod history;
 mod holds;
 mod hooks;

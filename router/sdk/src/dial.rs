@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 /// The time after which the next address of a name is tried as well (RFC 8305).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// With these TCP keepalive settings, an idle connection to a dead machine fails after 5 s. A waiter must retry before its
-/// queue entry expires, and the entry has at least two thirds of its TTL left. The shortest default TTL is 10 s.
+/// With these TCP keepalive settings, an idle connection to a dead machine fails after 5 s. The settings serve streams, whose
+/// heartbeats are rare, and waits at releases up to 0.5.0, which have none.
 /// `TCP_USER_TIMEOUT` stays unset, because it would also end a connection to a live node that has stopped reading.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);

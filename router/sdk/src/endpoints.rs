@@ -2,6 +2,7 @@
 
 mod error;
 mod failover;
+mod heartbeat;
 mod hinted;
 mod request;
 mod retry;
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use caucus_tls::{ClientFiles, root_cause};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
-use hyper::header::{AUTHORIZATION, HeaderValue};
+use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use hyper::http::uri::InvalidUri;
 use hyper::{Method, Request, Response};
 use hyper_util::client::legacy::Client;
@@ -81,6 +82,8 @@ pub fn authorization(user: &str, password: &str) -> HeaderValue {
 #[derive(Debug)]
 pub struct Endpoints {
     client: HttpClient,
+    /// Opens a new connection for each request.
+    unpooled: HttpClient,
     connector: SchemeConnector,
     bases: Vec<String>,
     liveness: Arc<EndpointLiveness>,
@@ -167,6 +170,9 @@ impl Endpoints {
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .build(connector.clone());
+        let unpooled = Client::builder(TokioExecutor::new())
+            .pool_max_idle_per_host(0)
+            .build(connector.clone());
         let header = |user: &UrlCredentials| {
             authorization(&user.name, user.password.as_deref().unwrap_or(""))
         };
@@ -174,6 +180,7 @@ impl Endpoints {
             liveness: Arc::new(EndpointLiveness::new(client.clone(), &bases)),
             hints: Arc::new(Mutex::new(Hints::new(&bases, HintPolicy::default()))),
             client,
+            unpooled,
             connector,
             bases,
             current: AtomicUsize::new(0),
@@ -382,6 +389,36 @@ impl Endpoints {
         Ok(request)
     }
 
+    fn checked_request(
+        &self,
+        index: usize,
+        http_request: &Ask,
+        limit: Option<Duration>,
+    ) -> Result<Request<Full<Bytes>>, EndpointFailure> {
+        let request = self.http_request(&self.bases[index], http_request, limit);
+        request.map_err(|error| {
+            let reason = match self.bases[index].len() + http_request.path.len() > URL_BYTES_MAX {
+                true => URL_TOO_LONG.to_owned(),
+                false => error.to_string(),
+            };
+            EndpointFailure::permanent(self.no_answer(index, reason, true))
+        })
+    }
+
+    fn http_client(&self, avoids_pool: bool) -> &HttpClient {
+        match avoids_pool {
+            true => &self.unpooled,
+            false => &self.client,
+        }
+    }
+
+    /// Passes on the hint and the warnings of a response.
+    fn observe_head(&self, index: usize, request: &Ask, headers: &HeaderMap) {
+        self.learn_hint(index, request, headers);
+        let warnings = headers.get_all("caucus-warning").iter();
+        warnings.flat_map(HeaderValue::to_str).for_each(self.warn);
+    }
+
     /// Sends a request and returns the response with its body unread.
     async fn begin(
         &self,
@@ -389,22 +426,14 @@ impl Endpoints {
         http_request: &Ask,
         limit: Option<Duration>,
     ) -> Result<Response<Incoming>, EndpointFailure> {
-        let request = self.http_request(&self.bases[index], http_request, limit);
-        let request = request.map_err(|error| {
-            let reason = match self.bases[index].len() + http_request.path.len() > URL_BYTES_MAX {
-                true => URL_TOO_LONG.to_owned(),
-                false => error.to_string(),
-            };
-            EndpointFailure::permanent(self.no_answer(index, reason, true))
-        })?;
-        let answer = self.client.request(request).await.map_err(|error| {
+        let request = self.checked_request(index, http_request, limit)?;
+        let client = self.http_client(http_request.avoids_pool);
+        let answer = client.request(request).await.map_err(|error| {
             let unsent = error.is_connect();
             self.no_answer(index, root_cause(&error), unsent)
         })?;
         self.liveness.record(index);
-        self.learn_hint(index, http_request, answer.headers());
-        let warnings = answer.headers().get_all("caucus-warning").iter();
-        warnings.flat_map(HeaderValue::to_str).for_each(self.warn);
+        self.observe_head(index, http_request, answer.headers());
         if answer.status().is_success() {
             return Ok(answer);
         }
@@ -416,9 +445,7 @@ impl Endpoints {
     async fn whole(&self, index: usize, body: Incoming) -> Result<Bytes, Error> {
         let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
         let body = body.map_err(|error| match error.is::<LengthLimitError>() {
-            true => Error::unreadable(format!(
-                "the request succeeded, but its response exceeds {ANSWER_BYTES_MAX} bytes"
-            )),
+            true => Error::response_too_large(),
             false => self.no_answer(index, error.to_string(), false),
         })?;
         Ok(body.to_bytes())

@@ -134,3 +134,25 @@ def test_a_client_can_wait_for_the_cluster(node: Cluster, method: str, fault: Fa
                 await client.get("late")
 
     asyncio.run(main())
+
+
+@through_proxy
+async def test_a_waiter_leaves_a_silent_connection(client: AsyncClient, proxy: Proxy) -> None:
+    held = await client.lock("silent", ttl=600)
+    queue = await client.watch("/@lock/silent/")
+    waiting = asyncio.ensure_future(client.lock("silent", ttl=600))
+    (entry,) = (await queue.next(TIMEOUT)).changes
+    await queue.close()
+    proxy.silence()
+    await until(lambda: waits(proxy) >= 3)
+    await held.close()
+    async with await asyncio.wait_for(waiting, TIMEOUT) as successor:
+        assert entry.record and successor.token == entry.record.create_revision
+
+
+@through_proxy
+async def test_an_envelope_delivers_its_error(client: AsyncClient, proxy: Proxy) -> None:
+    async with client.lock("enclosed", ttl=600):
+        with pytest.raises(caucus.NotAcquiredError) as raised:
+            await client.lock("enclosed", wait=3)
+    assert raised.value.status == 409

@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderMap};
 use serde::Deserialize;
 
-use super::retry;
+use super::{ANSWER_BYTES_MAX, retry};
 
 /// The maximum length of a plain-text error body that is included in an error.
 const LINE_BYTES_MAX: usize = 200;
@@ -37,6 +37,12 @@ impl Error {
             detail,
             retryable: false,
         })
+    }
+
+    pub(super) fn response_too_large() -> Error {
+        Error::unreadable(format!(
+            "the request succeeded, but its response exceeds {ANSWER_BYTES_MAX} bytes"
+        ))
     }
 
     /// The error for a wait in a queue that the client has ended itself.

@@ -11,12 +11,13 @@ use hyper::{Method, Response};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::heartbeat::BlockingCall;
 use super::hinted::HintedAttempt;
 use super::{Ask, EndpointFailure, Endpoints, Error, RetryState};
 use crate::clock;
 use crate::liveness::{ISOLATED, UNRESPONSIVE};
 
-/// The longest wait for a keepalive response before the next endpoint is tried as well.
+/// The longest wait for a keepalive response before another endpoint is tried as well.
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The longest pause after a keepalive has failed at all endpoints.
 const KEEPALIVE_PAUSE: Duration = Duration::from_millis(100);
@@ -37,7 +38,8 @@ impl Endpoints {
     }
 
     /// Like [`send`](Self::send). `build` is called again after each attempt that a node has refused or may still be
-    /// executing. After a broken connection, the same request is sent again.
+    /// executing. After a broken or silent connection, and after a node that has sent heartbeats fails, the same request is
+    /// sent again.
     pub async fn send_each(&self, build: impl FnMut() -> Ask) -> Result<Bytes, Error> {
         self.send_with(&mut RetryState::new(), build).await
     }
@@ -53,6 +55,7 @@ impl Endpoints {
             retries.restart();
         }
         let (mut is_key_removed, mut may_be_applied, mut replacements) = (false, false, 0);
+        let mut call = BlockingCall::default();
         loop {
             let hinted = self.follow_hint(&request).await;
             let index = self.in_use();
@@ -60,14 +63,16 @@ impl Endpoints {
                 HintedAttempt::Answered(outcome) => FailoverAttempt::Ended(outcome),
                 HintedAttempt::Unanswered { is_sent } => {
                     retries.is_unknown |= is_sent;
-                    self.monitored_attempt(index, &request).await
+                    self.monitored_attempt(index, &request, &mut call).await
                 }
             };
             let (rebuilds, failure) = match attempt {
                 FailoverAttempt::Ended(Ok(body)) => return Ok(body),
                 FailoverAttempt::Ended(Err(failure)) => (failure.is_response(), failure),
-                FailoverAttempt::Abandoned(error) => (true, EndpointFailure::from(error)),
+                // A node that sends heartbeats leaves a queue entry to the repeated request, which keeps its position.
+                FailoverAttempt::Abandoned(error) => (!call.has_heartbeat(), error.into()),
             };
+            call.end_attempt(!rebuilds);
             // A full table also refuses the retry of an applied write, so every earlier outcome must be known.
             if failure.is_key_refused() && !retries.is_unknown && request.remove_optional_key() {
                 is_key_removed = true;
@@ -106,7 +111,12 @@ impl Endpoints {
     }
 
     /// Sends a request to one endpoint, and gives up early if that endpoint cannot serve.
-    async fn monitored_attempt(&self, index: usize, request: &Ask) -> FailoverAttempt {
+    async fn monitored_attempt(
+        &self,
+        index: usize,
+        request: &Ask,
+        call: &mut BlockingCall,
+    ) -> FailoverAttempt {
         let limit = self.timeout.saturating_add(request.wait);
         let timed_out = |limit: Duration, unsent| {
             self.no_answer(index, format!("no response within {limit:?}"), unsent)
@@ -128,9 +138,16 @@ impl Endpoints {
         if !request.is_repeatable() && self.liveness.prefers_another(index).await {
             return skipped(ISOLATED);
         }
+        let exchange = async {
+            match request.wait.is_zero() {
+                true => self.exchange(index, request, left).await,
+                // The box keeps the future of an ordinary request small.
+                false => Box::pin(self.blocking_exchange(index, request, left, call)).await,
+            }
+        };
         tokio::select! {
             biased;
-            outcome = self.exchange(index, request, left) => FailoverAttempt::Ended(outcome),
+            outcome = exchange => FailoverAttempt::Ended(outcome),
             () = sleep(left) => FailoverAttempt::Abandoned(timed_out(limit, false)),
             // Any other request has an unknown outcome once it is abandoned, so it gets its full timeout.
             reason = self.liveness.failure(index), if request.is_repeatable() => {
@@ -174,12 +191,15 @@ impl Endpoints {
     }
 
     /// Sends a lease keepalive for a lease with this TTL. Whenever a fraction of the TTL passes without a response, the
-    /// keepalive also goes to the next endpoint; the first response counts, and its endpoint is used from then on.
+    /// keepalive also goes to the next endpoint; the first response counts, and its endpoint is used from then on. A
+    /// single endpoint receives the keepalive again, on a new connection.
     pub async fn keep_alive(&self, lease: &str, ttl: Duration) -> Result<Bytes, Error> {
         let path = format!("/v1/leases/{}/keepalive", crate::encoded(lease));
         let request = &Ask::new(Method::POST, path);
-        let attempt = |index| async move {
-            let renewed = self.attempt(index, request).await.and_then(|body| {
+        let attempt = |index, avoids_pool| async move {
+            let mut request = request.clone();
+            request.avoids_pool = avoids_pool;
+            let renewed = self.attempt(index, &request).await.and_then(|body| {
                 self.field::<u64>(&self.read(&body)?, "ttl")?;
                 Ok(body)
             });
@@ -189,8 +209,13 @@ impl Endpoints {
         let mut untried = (1..count).map(|offset| (first + offset) % count);
         let mut failed = VecDeque::new();
         let mut open = FuturesUnordered::new();
-        open.push(attempt(first));
-        let (started, delay) = (Instant::now(), HEDGE_DELAY_MAX.min(ttl / 6));
+        open.push(attempt(first, false));
+        // A second request to the same node adds to its load, so a single endpoint has the longer of the two delays.
+        let (started, single) = (Instant::now(), (count == 1).then_some(first));
+        let delay = match single {
+            Some(_) => HEDGE_DELAY_MAX.max(ttl / 6),
+            None => HEDGE_DELAY_MAX.min(ttl / 6),
+        };
         loop {
             let next = match timeout(delay, open.next()).await {
                 Ok(Some((index, Err(error)))) if error.is_retryable() => {
@@ -206,11 +231,11 @@ impl Endpoints {
                 }
                 // A frozen endpoint must not delay the retry at one that has failed.
                 _ if started.elapsed() < self.timeout => {
-                    untried.next().or_else(|| failed.pop_front())
+                    untried.next().or_else(|| failed.pop_front()).or(single)
                 }
                 _ => untried.next(),
             };
-            open.extend(next.map(attempt));
+            open.extend(next.map(|index| attempt(index, single.is_some())));
         }
     }
 }

@@ -25,6 +25,8 @@ pub struct Ask {
     pub(crate) has_key_fallback: bool,
     has_replaceable_key: bool,
     pub(super) wait: Duration,
+    /// Whether the request needs a new connection, because the pooled ones may be silent.
+    pub(super) avoids_pool: bool,
     /// The key whose hint the request follows.
     pub(super) key: Option<String>,
     pub(super) retry_limit: RetryLimit,
@@ -44,6 +46,7 @@ impl Ask {
             has_key_fallback: false,
             has_replaceable_key: false,
             wait: Duration::ZERO,
+            avoids_pool: false,
             key: None,
             retry_limit: RetryLimit::Timeout,
             node_specific: None,
@@ -98,7 +101,8 @@ impl Ask {
         is_removed
     }
 
-    /// Extends the timeout by `wait`, for a request that blocks on other clients.
+    /// Extends the timeout by `wait`, for a request that blocks on other clients. Heartbeats bound the silence of its
+    /// connection.
     #[must_use]
     pub fn wait(mut self, wait: Duration) -> Ask {
         self.wait = wait;

@@ -5,9 +5,11 @@ import io
 import json
 import os
 import socket
+import time
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Any
 
 import aiohttp
@@ -23,6 +25,7 @@ from caucus.errors import ClosedError, ServerError, TLSError, TransportError, fr
 MESSAGE_BYTES_MAX = 64 << 20
 REVISION_BYTES_MAX = 512 << 20
 """The size of the fragments of one revision. JSON escapes can make a deletion of 64 MiB six times as large."""
+_ENVELOPE = "application/vnd.caucus.envelope"
 _FOREIGN_DETAIL_MAX = 200
 _TARGET_BYTES_MAX = 65534
 """A node rejects a longer path and query without an explanation, or closes the connection."""
@@ -36,10 +39,17 @@ _TCP_KEEPALIVE = {"TCP_KEEPIDLE": 2, "TCP_KEEPALIVE": 2, "TCP_KEEPINTVL": 1, "TC
 """
 
 
+@dataclass
 class Delivery:
     """The progress of one attempt. An attempt without a connection has sent nothing."""
 
-    is_connected = False
+    avoids_pool: bool = False
+    """Whether the attempt needs a new connection, because the pooled ones may be silent."""
+    is_connected: bool = False
+    received: float | None = None
+    """The monotonic time at which a part of the response last arrived."""
+    has_heartbeat: bool = False
+    on_heartbeat: Callable[[], None] | None = None
 
 
 _delivery: ContextVar[Delivery] = ContextVar("delivery")
@@ -82,18 +92,41 @@ def _translated(context: str, is_write: bool, delivery: Delivery | None = None) 
 class Response:
     """A response whose body has not been read yet."""
 
-    def __init__(self, inner: aiohttp.ClientResponse, context: str, is_write: bool) -> None:
+    def __init__(self, inner: aiohttp.ClientResponse, context: str, is_write: bool, delivery: Delivery) -> None:
         self.endpoint = 0
         """The index of the configured endpoint, which the transport sets."""
         self.context = context
+        self.status = inner.status
         self._inner = inner
+        self._enclosed_headers: list[tuple[str, str]] | None = None
+        self._delivery = delivery
         self._is_write = is_write
         self._buffer = bytearray()
         self._fragments: list[Fields] = []
         self._fragment_bytes = 0
 
     def header(self, name: str) -> str:
-        return self._inner.headers.get(name, "")
+        return next(iter(self._header_values(name)), "")
+
+    def _header_values(self, name: str) -> list[str]:
+        if self._enclosed_headers is None:
+            return self._inner.headers.getall(name, [])
+        return [value for found, value in self._enclosed_headers if found == name.lower()]
+
+    async def open_envelope(self) -> None:
+        """Skips the heartbeats of an envelope. This object then stands for the enclosed response."""
+        try:
+            while not (line := await self._next_line()):
+                self._delivery.has_heartbeat = True
+                if self._delivery.on_heartbeat:
+                    self._delivery.on_heartbeat()
+            head = self._parse(line)
+            self.status, self._enclosed_headers = int(head["status"]), [(name, value) for name, value in head["headers"]]
+        except (KeyError, TypeError, ValueError) as error:
+            raise self._invalid("the envelope is invalid") from error
+        finally:
+            if self._enclosed_headers is None:
+                self.close()
 
     def close(self) -> None:
         """Closes the connection, unless it has returned to the pool at the end of the body."""
@@ -102,6 +135,7 @@ class Response:
     async def _fill(self) -> bool:
         with _translated(self.context, self._is_write):
             chunk = await self._inner.content.readany()
+        self._delivery.received = time.monotonic()
         self._buffer += chunk
         if len(self._buffer) > MESSAGE_BYTES_MAX:
             raise self._unreadable(f"the response exceeds {MESSAGE_BYTES_MAX} bytes")
@@ -139,7 +173,7 @@ class Response:
 
     async def json(self) -> Fields:
         """Returns the body, with the field `warnings` if the server sent any."""
-        fields, warnings = self._parse(await self.read() or b"{}"), self._inner.headers.getall("Caucus-Warning", [])
+        fields, warnings = self._parse(await self.read() or b"{}"), self._header_values("Caucus-Warning")
         return fields | {"warnings": warnings} if warnings else fields
 
     async def next_message(self) -> Fields:
@@ -169,8 +203,8 @@ class Response:
         return line
 
     async def error(self) -> ServerError:
-        status, body = self._inner.status, await self.read()
-        problem = self._parse(body) if self._inner.content_type == "application/problem+json" else {}
+        status, body = self.status, await self.read()
+        problem = self._parse(body) if self.header("Content-Type").lower().startswith("application/problem+json") else {}
         if "code" not in problem:
             # The response comes from an intermediary, such as a proxy that has lost its backend.
             problem = {
@@ -180,14 +214,26 @@ class Response:
                 "outcome": "unknown" if self._is_write and status >= 500 else "not_applied",
             }
         error = from_problem(self.context, problem | {"status": status})
-        retry_after = self._inner.headers.get("Retry-After", "")
+        retry_after = self.header("Retry-After")
         error.retry_after = float(retry_after) if retry_after.isdecimal() else 0.0
         return error
 
 
-async def _closing(session: aiohttp.ClientSession) -> AsyncGenerator[None]:
-    """Closes the session of a client that was not closed, because asyncio finalizes this generator before its loop ends."""
-    async with session:
+def _new_session(force_close: bool) -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(
+        # With a connection limit, watches and waiting locks could starve the keepalives.
+        connector=_Connector(limit=0, resolver=Resolver(), socket_factory=_keepalive_socket, force_close=force_close),
+        # The default timeout would end every stream after five minutes.
+        timeout=aiohttp.ClientTimeout(total=None),
+        cookie_jar=aiohttp.DummyCookieJar(),
+        # This setting ignores the proxy variables and `.netrc`.
+        trust_env=False,
+    )
+
+
+async def _closing(pooled: aiohttp.ClientSession, unpooled: aiohttp.ClientSession) -> AsyncGenerator[None]:
+    """Closes the sessions of a client that was not closed, because asyncio finalizes this generator before its loop ends."""
+    async with pooled, unpooled:
         yield
 
 
@@ -211,25 +257,18 @@ class Pool:
         if self._session is not None and not self.is_closed and asyncio.get_running_loop() is not self._loop:
             raise ClosedError("the client belongs to another event loop; create an `AsyncClient` in each loop")
 
-    async def _open_session(self) -> aiohttp.ClientSession:
+    async def _open_session(self, avoids_pool: bool) -> aiohttp.ClientSession:
         self.check_owner()
         if self.is_closed or (self._session is not None and self._session.closed):
             raise ClosedError("the client is closed")
         if self._session is None:
             self._pid: int = os.getpid()
             self._loop: asyncio.AbstractEventLoop = asyncio.get_running_loop()
-            self._session = aiohttp.ClientSession(
-                # With a connection limit, watches and waiting locks could starve the keepalives.
-                connector=_Connector(limit=0, resolver=Resolver(), socket_factory=_keepalive_socket),
-                # The default timeout would end every stream after five minutes.
-                timeout=aiohttp.ClientTimeout(total=None),
-                cookie_jar=aiohttp.DummyCookieJar(),
-                # This setting ignores the proxy variables and `.netrc`.
-                trust_env=False,
-            )
-            self._closer = _closing(self._session)
+            self._session = _new_session(force_close=False)
+            self._unpooled: aiohttp.ClientSession = _new_session(force_close=True)
+            self._closer = _closing(self._session, self._unpooled)
             await anext(self._closer)
-        return self._session
+        return self._unpooled if avoids_pool else self._session
 
     async def begin(
         self, base: str, request: Request, learn: Callable[[str], None] | None = None, delivery: Delivery | None = None
@@ -252,7 +291,7 @@ class Pool:
                 return await handler(sent)
 
         body, headers = request.content()
-        session = await self._open_session()
+        session = await self._open_session(delivery.avoids_pool)
         with _translated(context, request.is_write, delivery):
             inner = await session.request(
                 request.method,
@@ -266,10 +305,13 @@ class Pool:
                 ssl=self._tls.context() if self._tls else True,
                 middlewares=(without_retry,),
             )
-        response = Response(inner, context, request.is_write)
+        delivery.received = time.monotonic()
+        response = Response(inner, context, request.is_write, delivery)
+        if inner.status == 202 and inner.content_type == _ENVELOPE:
+            await response.open_envelope()
         if learn and (hint := response.header("Caucus-Hint")):
             learn(hint)
-        if inner.status >= 300:
+        if response.status >= 300:
             raise await response.error()
         return response
 

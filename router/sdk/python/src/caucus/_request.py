@@ -9,6 +9,7 @@ from urllib.parse import quote
 from caucus._encoding import JSON, Fields, dump, key_bytes, value_body
 
 WAIT_MAX = 3600.0
+HEARTBEATS = "Caucus-Heartbeats"
 _SHOWN_PATH_MAX = 500
 
 
@@ -26,6 +27,8 @@ class Request:
     """The monotonic time until which the server may block. Each attempt sends its share as `wait`."""
     attempt_wait_max: float = WAIT_MAX
     """The maximum seconds for which the server may block one attempt."""
+    is_queued: bool = False
+    """Whether the request waits in a queue, which it leaves when its connection closes."""
     key: bytes | None = None
     """The key whose hint the request follows."""
     shown_path: str | None = None
@@ -78,8 +81,10 @@ class Request:
         """Returns the body and the headers of the next attempt."""
         if self.json is None:
             return self.body, self.headers
-        wait = {} if self.wait_until is None else {"wait": round(self.attempt_wait(), 3)}
-        return dump(self.json | wait), self.headers | {"Content-Type": JSON}
+        headers = self.headers | {"Content-Type": JSON}
+        if self.wait_until is None:
+            return dump(self.json), headers
+        return dump(self.json | {"wait": round(self.attempt_wait(), 3)}), headers | {HEARTBEATS: "true"}
 
 
 def _parameter(value: object) -> str:

@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 from caucus import _clock
 from caucus._encoding import Fields
+from caucus._heartbeat import BlockingCall
 from caucus._hints import REQUEST_TIMEOUT, Hints, Target, number
 from caucus._http import Delivery, Pool, Response
 from caucus._liveness import ANY_GROUP, FRESH, PROBE_TIMEOUT, Liveness
@@ -145,7 +146,11 @@ class Transport:
             await self.await_cluster()
         deadline = time.monotonic() + self.timeout + request.remaining_wait()
         if request.wait_until is not None:
-            return await self._retry(request, Response.json, deadline)
+            call = BlockingCall(self.pool, request.is_queued)
+            try:
+                return await self._retry(request, Response.json, deadline, call)
+            finally:
+                await call.close()
         try:
             async with asyncio.timeout(self.timeout):
                 await self._slots.acquire()
@@ -171,7 +176,9 @@ class Transport:
         await self.await_cluster()
         return await self._retry(request, _unread, time.monotonic() + self.timeout)
 
-    async def _retry(self, request: Request, read: Callable[[Response], Awaitable[T]], deadline: float) -> T:
+    async def _retry(
+        self, request: Request, read: Callable[[Response], Awaitable[T]], deadline: float, call: BlockingCall | None = None
+    ) -> T:
         count, failures, tls_failures = len(self.pool.bases), 0, 0
         unknown: CaucusError | None = None
         while True:
@@ -187,7 +194,7 @@ class Transport:
                 if unknown and request.is_destructive and not await self._records_responses(endpoint, deadline):
                     break
                 seconds = min(deadline - time.monotonic(), _attempt_timeout(self.timeout) + request.attempt_wait())
-                return await self._attempt(endpoint, request, read, seconds)
+                return await self._attempt(endpoint, request, read, seconds, call=call)
             except CaucusError as error:
                 unknown = error if error.outcome == "unknown" else unknown
                 error.outcome = "unknown" if unknown else "not_applied"
@@ -236,19 +243,28 @@ class Transport:
             return False
 
     async def _attempt(
-        self, endpoint: int, request: Request, read: Callable[[Response], Awaitable[T]], seconds: float, probe: bool = True
+        self,
+        endpoint: int,
+        request: Request,
+        read: Callable[[Response], Awaitable[T]],
+        seconds: float,
+        probe: bool = True,
+        call: BlockingCall | None = None,
     ) -> T:
-        started, delivery = time.monotonic(), Delivery()
+        started, delivery, target = time.monotonic(), Delivery(), self._hints.configured[endpoint]
+
+        async def exchange() -> T:
+            response = await self.pool.begin(target.base, request, partial(self._learn, target, request), delivery)
+            response.endpoint = endpoint
+            self.liveness.record(endpoint)
+            return await read(response)
+
         try:
             async with self.liveness.limit(endpoint, seconds):
                 # A frozen node executes a buffered write when it resumes, so a write goes only to a node that responds.
                 if probe and request.is_write and await self.liveness.is_unresponsive(endpoint):
                     raise TimeoutError
-                target = self._hints.configured[endpoint]
-                response = await self.pool.begin(target.base, request, partial(self._learn, target, request), delivery)
-                response.endpoint = endpoint
-                self.liveness.record(endpoint)
-                return await read(response)
+                return await (call.attempt(target.base, exchange(), delivery) if call else exchange())
         except ServerError:
             self.liveness.record(endpoint)
             raise

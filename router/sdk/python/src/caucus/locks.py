@@ -58,7 +58,8 @@ class AsyncLock(AsyncResource):
         while True:
             try:
                 lease = lease or await grant(transport, ttl, delay)
-                request = Request("POST", f"{path}/{cls._ACTIONS[0]}", json=body | {"lease": lease.id}, wait_until=until)
+                fields = body | {"lease": lease.id}
+                request = Request("POST", f"{path}/{cls._ACTIONS[0]}", json=fields, wait_until=until, is_queued=True)
                 held = await race(_raise_on_loss(request, lease), transport.send(request))
                 return cls(transport, path, lease, held, (body, ttl, delay, wait))
             except BaseException as error:
