@@ -19,6 +19,8 @@ const LONG: [&str; 10] = [
     "--password",
 ];
 const SHORT: &str = "-o";
+/// The shared option that has no value.
+const FLAG: &str = "--wait-for-cluster";
 
 /// Returns the command line with the options that precede the subcommand moved after it.
 pub(crate) fn arranged(
@@ -75,7 +77,7 @@ fn option(word: &str) -> Option<usize> {
     }
     let name = word.split_once('=').map(|(name, _)| name);
     let is_whole = name.is_some_and(|name| LONG.contains(&name)) || word.starts_with(SHORT);
-    is_whole.then_some(1)
+    (is_whole || word == FLAG).then_some(1)
 }
 
 #[cfg(test)]

@@ -217,6 +217,19 @@ fn a_client_can_wait_for_its_cluster() {
 }
 
 #[test]
+fn a_command_can_wait_for_its_cluster() {
+    let mut cluster = DevCluster::start(Options::nodes(1));
+    cluster.kill(1);
+    let address = cluster.address(1);
+    run_at(&address, "kv put /a 1").fails(1, &[]);
+    let put = std::thread::spawn(move || run_at(&address, "--wait-for-cluster kv put /a 1"));
+    std::thread::sleep(TIMEOUT);
+    assert!(!put.is_finished());
+    cluster.revive(1);
+    put.join().unwrap().succeeds();
+}
+
+#[test]
 fn a_worker_sees_the_number_of_deliveries() {
     let cluster = DevCluster::start(Options::nodes(1));
     let (mut node, runtime) = (cluster.client(1), Runtime::new().unwrap());

@@ -47,6 +47,10 @@ struct ConnectionArgs {
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = crate::times::positive)]
     timeout: Duration,
 
+    /// Wait for a cluster that is down when the command starts.
+    #[arg(long)]
+    wait_for_cluster: bool,
+
     /// The TLS options for `https://` endpoints.
     #[command(flatten)]
     tls: TlsArgs,
@@ -63,6 +67,8 @@ pub struct Cluster {
     pub endpoints: Vec<String>,
     /// The timeout of one request.
     pub timeout: Duration,
+    /// Whether the timeout applies only once a node has responded.
+    pub waits_for_cluster: bool,
     /// The TLS files for `https://` endpoints.
     pub tls: TlsArgs,
     /// The credentials.
@@ -75,6 +81,7 @@ impl FromArgMatches for Cluster {
         let mut cluster = Cluster {
             endpoints: args.endpoints,
             timeout: args.timeout,
+            waits_for_cluster: args.wait_for_cluster,
             tls: args.tls,
             sign_in: args.sign_in,
         };
@@ -112,8 +119,11 @@ impl Cluster {
     /// Returns the endpoints, ready to send requests. Connections are opened lazily.
     pub fn connect(&self) -> Result<Endpoints, Fatal> {
         let endpoints = connect(&self.endpoints, self.timeout, &self.tls.files())?;
-        let endpoints =
+        let mut endpoints =
             endpoints.on_failover(|error| crate::notice!("{error}; trying another node"));
+        if self.waits_for_cluster {
+            endpoints = endpoints.wait_for_cluster();
+        }
         Ok(match self.credentials(&endpoints)? {
             Some((user, password)) => endpoints.signed_in(&user, &password),
             None => endpoints,

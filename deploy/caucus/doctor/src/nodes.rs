@@ -77,6 +77,7 @@ pub(super) async fn scrape(
     let node = Cluster {
         endpoints: vec![url],
         timeout,
+        waits_for_cluster: false,
         tls,
         // Metrics require no authentication, and this address is not one of the given endpoints.
         sign_in: SignIn::default(),

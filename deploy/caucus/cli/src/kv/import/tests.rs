@@ -89,6 +89,7 @@ async fn import(endpoints: Vec<String>, text: &str, retry_timeout: Duration) -> 
     let cluster = Cluster {
         endpoints,
         timeout: Duration::from_secs(5),
+        waits_for_cluster: false,
         tls: TlsArgs::default(),
         sign_in: SignIn::default(),
     };
