@@ -35,7 +35,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-sync", ""),
     // The engine's own tests simulate power loss.
     ("caucus-engine", "metrics planted power"),
-    ("caucus-peer", "lineage metrics planted"),
+    ("caucus-peer", "lineage metrics"),
     ("caucus-tls", ""),
     ("caucus-metrics", ""),
     ("caucus-model", ""),

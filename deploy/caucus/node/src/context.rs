@@ -9,6 +9,7 @@ use caucus_api::placement::DiskReport;
 use caucus_client::PlacementClient;
 use caucus_engine::{Engine, Stats};
 use caucus_peer::{Hello, Listener, Peers, PeersOptions};
+use caucus_planted::Mark;
 use caucus_raft::{Host, HostError, HostParts};
 use caucus_sync::watch;
 use futures::future::BoxFuture;
@@ -67,7 +68,11 @@ impl NodeContext {
         let (settings, engine) = (parts.settings, parts.engine);
         let node = settings.node.map(NonZeroU32::get);
         let hello = Hello::new(&settings.cluster_name, node.unwrap_or(0));
-        let peers = Peers::new(parts.net, hello, PeersOptions::default());
+        let options = PeersOptions {
+            on_wrong_recipient: || Mark::WrongRecipient.reach(),
+            ..PeersOptions::default()
+        };
+        let peers = Peers::new(parts.net, hello, options);
         peers.set_own_addr(&settings.peer_addr);
         let member = node.filter(|_| parts.cluster_id.is_some());
         if let Some(id) = parts.cluster_id {

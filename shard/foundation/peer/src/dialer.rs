@@ -20,6 +20,8 @@ pub struct PeersOptions {
     pub connect_timeout: Duration,
     /// How long calls fail fast after a failed connection attempt.
     pub retry_after: Duration,
+    /// Runs whenever a link has reached the wrong node.
+    pub on_wrong_recipient: fn(),
 }
 
 impl Default for PeersOptions {
@@ -27,6 +29,7 @@ impl Default for PeersOptions {
         PeersOptions {
             connect_timeout: Duration::from_millis(1000),
             retry_after: Duration::from_millis(100),
+            on_wrong_recipient: || (),
         }
     }
 }

@@ -53,6 +53,7 @@ mod frame;
 mod hello;
 mod lane;
 mod link;
+mod mismatch;
 mod net;
 mod overdue;
 mod path_state;

@@ -13,8 +13,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::dialer::PeerDialer;
 use crate::lane::Calls;
 use crate::link::{LinkEnd, WrongPort};
+use crate::mismatch::LastMismatch;
 use crate::path_state::{Paths, PeerPath, Via};
-use crate::recipient::{LastMismatch, Recipients};
+use crate::recipient::Recipients;
 use crate::{CallError, Fence, Frame, Hello, Lane, Link, Net, PeersOptions, Service, Socket};
 
 /// The number of consecutive links without a frame that cause a warning. A restart of the peer can explain fewer.
@@ -61,6 +62,16 @@ impl Peers {
     pub fn set_cluster_id(&self, id: Bytes) {
         // The id never changes, so a second call passes the same value.
         let _ = self.dialer.cluster_id.set(id);
+    }
+
+    /// Sets this node's advertised address. Until the first call, this node confirms every check of the recipient.
+    pub fn set_own_addr(&self, addr: &str) {
+        self.dialer.recipients.set_own_addr(addr);
+    }
+
+    /// Sets the IDs and addresses of the cluster's nodes. Until the first call, this node checks the recipient of no link.
+    pub fn set_recipients(&self, members: impl IntoIterator<Item = (u32, String)>) {
+        self.dialer.recipients.set_members(members);
     }
 
     /// Adopts the result of a registration that began in `lineage`. Returns `false` if the fence rejects it. A new ID closes the
@@ -372,7 +383,11 @@ impl Peer {
         );
         let take = move |link: &Arc<Link>, frame: Frame| {
             if Service::from_number(frame.service) == Some(Service::Relay) {
-                return mismatch.on_response(&addr, link, frame);
+                let is_right = mismatch.on_response(&addr, link, frame);
+                if !is_right {
+                    (dialer.options.on_wrong_recipient)();
+                }
+                return is_right;
             }
             if frame.service != Service::Hello as u8 {
                 on_frame(link, frame);

@@ -107,7 +107,12 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
             peers.record_inbound(caller);
         }
         if frame.service == Service::Relay as u8 {
-            let Some(rejection) = handler.peers().and_then(|it| it.reject_check(&frame)) else {
+            let reject = |it: &Peers| {
+                it.dialer
+                    .recipients
+                    .reject_check(&frame, &it.dialer.hello())
+            };
+            let Some(rejection) = handler.peers().and_then(reject) else {
                 return link.send_now(frame.reply(Bytes::new())).is_ok();
             };
             link.set_refused();

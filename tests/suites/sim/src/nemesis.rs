@@ -210,8 +210,7 @@ impl Nemesis {
     fn strike(&mut self, kind: SimFaultKind, world: &mut SimWorld) -> Option<StartedFault> {
         use SimFaultKind::*;
         let (nodes, fronts) = (world.nodes(), world.fronts());
-        let all = 0..world.hosts.len();
-        let mut cuts = Vec::new();
+        let (all, mut cuts) = (0..world.hosts.len(), Vec::new());
         let host = match kind {
             kind if kind == RouterKill || kind.is_request() => self.host(world, fronts)?,
             _ => self.host(world, nodes.clone())?,
