@@ -1,6 +1,7 @@
 //! Requests that fail over between endpoints.
 
 use std::collections::VecDeque;
+use std::future::pending;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +20,8 @@ use crate::liveness::{ISOLATED, UNRESPONSIVE};
 
 /// The longest wait for a keepalive response before another endpoint is tried as well.
 const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
+/// The shortest wait before an ordinary request goes to a single endpoint again. A node's default timeout is 5 s.
+const RESEND_DELAY_MIN: Duration = Duration::from_secs(6);
 /// The longest pause after a keepalive has failed at all endpoints.
 const KEEPALIVE_PAUSE: Duration = Duration::from_millis(100);
 
@@ -138,6 +141,7 @@ impl Endpoints {
         if !request.is_repeatable() && self.liveness.prefers_another(index).await {
             return skipped(ISOLATED);
         }
+        let may_resend = self.bases.len() == 1 && request.wait.is_zero() && request.is_repeatable();
         let exchange = async {
             match request.wait.is_zero() {
                 true => self.exchange(index, request, left).await,
@@ -149,10 +153,31 @@ impl Endpoints {
             biased;
             outcome = exchange => FailoverAttempt::Ended(outcome),
             () = sleep(left) => FailoverAttempt::Abandoned(timed_out(limit, false)),
+            outcome = self.resend(index, request, left), if may_resend => FailoverAttempt::Ended(outcome),
             // Any other request has an unknown outcome once it is abandoned, so it gets its full timeout.
             reason = self.liveness.failure(index), if request.is_repeatable() => {
                 FailoverAttempt::Abandoned(self.no_answer(index, reason.to_owned(), false))
             }
+        }
+    }
+
+    /// Sends a second copy of a late request on a new connection, because no probe can reveal a silent connection to a single
+    /// endpoint. The first copy stays open, and may cause the refusal of a write, so a write ends only with a success.
+    async fn resend(
+        &self,
+        index: usize,
+        request: &Ask,
+        limit: Duration,
+    ) -> Result<Bytes, EndpointFailure> {
+        let delay = RESEND_DELAY_MIN.max(limit / 2);
+        sleep(delay).await;
+        let mut copy = request.clone();
+        copy.avoids_pool = true;
+        match Box::pin(self.exchange(index, &copy, limit.saturating_sub(delay))).await {
+            Err(failure) if request.method != Method::GET || !failure.is_response() => {
+                pending().await
+            }
+            outcome => outcome,
         }
     }
 
