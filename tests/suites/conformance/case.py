@@ -15,7 +15,7 @@ from suites.conformance.programs import ClientError, Program
 from suites.conformance.programs.command import CommandProgram
 from suites.conformance.programs.python import AsyncioProgram, BlockingProgram
 from suites.conformance.programs.rust import RustProgram
-from suites.conformance.proxy import Point, Proxy
+from suites.conformance.proxy import SILENCE, Point, Proxy
 from suites.conformance.rival import Rival
 
 CLIENTS: dict[str, type[Program]] = {
@@ -23,6 +23,8 @@ CLIENTS: dict[str, type[Program]] = {
 # The limit of each wait for an event that must happen.
 LIMIT_S = 60
 CASE_LIMIT_S = 300
+# The time after which a client leaves a silent stream.
+STREAM_SILENCE_S = 45
 # The name of a case is also a valid lease ID.
 NAMES = (f"{number:x}" for number in itertools.count(0x1c00_0000_0000_0000))
 
@@ -44,6 +46,8 @@ class Scenario:
     endpoints: int | None = None
     # The clients that make the scenario's promise.
     clients: tuple[str, ...] = tuple(CLIENTS)
+    # Releases up to 0.5.0 send no heartbeats during a wait.
+    needs_heartbeats: bool = False
 
     def supports(self, client: str) -> bool:
         return client in self.clients and all(operation in CLIENTS[client].OPERATIONS for operation in self.operations)
@@ -76,7 +80,7 @@ class Case:
     @property
     def may_fail(self) -> bool:
         """Whether the program may receive an error. A client that retries must hide each fault that ends within its timeout."""
-        is_final = self.fault != "none" and self.scenario.is_sent_once(self.client, self.options.old_server)
+        is_final = self.fault not in ("none", SILENCE) and self.scenario.is_sent_once(self.client, self.options.old_server)
         return is_final or self.fault in ("stall-response", *QUORUM_LOSS_S)
 
     @property
@@ -95,6 +99,7 @@ class Case:
         fails_over = self.outage and self.outage.started.is_set() and not self.may_fail
         is_waiting = named.get("wait") or operation.endswith("wait_lost")
         limit = self.options.failover_limit if fails_over and not is_waiting else LIMIT_S + named.get("ttl", 0)
+        limit += STREAM_SILENCE_S * (self.fault == SILENCE)
         self.log(f"program: {operation} {arguments} {named}")
         try:
             async with asyncio.timeout(limit):
@@ -120,6 +125,8 @@ class Case:
     async def start_outage(self) -> None:
         """Marks the step at which the outage starts, if the case has one."""
         self.prepared.set()
+        if self.fault == SILENCE:
+            self.proxy.silence()
         if self.outage:
             await self.outage.enter(self.rival)
             self.log(f"cluster: {self.fault}")
@@ -137,7 +144,8 @@ class Case:
             async with contextlib.AsyncExitStack() as stack, asyncio.timeout(CASE_LIMIT_S):
                 stack.push_async_callback(self.proxy.close)
                 await self.proxy.start()
-                self.program = CLIENTS[self.client](self.options, self.proxy.urls[:self.scenario.endpoints])
+                endpoints = 1 if self.fault == SILENCE else self.scenario.endpoints
+                self.program = CLIENTS[self.client](self.options, self.proxy.urls[:endpoints])
                 stack.push_async_callback(self.program.close)
                 await self.scenario.run(self)
             assert self.fault != "none" or self._called >= set(self.scenario.operations), "a declared operation was not called"

@@ -5,6 +5,7 @@ import collections
 import contextlib
 import dataclasses
 import functools
+import json
 import re
 from collections.abc import Awaitable, Callable, Coroutine
 
@@ -20,6 +21,7 @@ STALL_S = 16
 # A late copy of a request can wait for a lock, so it is cancelled after this time.
 COPY_LIMIT_S = 2
 PROBE = "probe"
+SILENCE = "silence-connections"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -52,6 +54,10 @@ class Proxy:
         self.last_requests: dict[str, Message] = {}
         self.is_connected = True
         self.streaming = asyncio.Event()
+        self.heartbeat = asyncio.Event()
+        # The requests whose routes match this pattern reach a node that sends no heartbeats, like one of release 0.5.0.
+        self.old_routes: str | None = None
+        self._silenced: set[asyncio.StreamWriter] = set()
         # Runs between each successful write and its response.
         self.after_write: Callable[[], Awaitable[None]] | None = None
         self._counts = collections.Counter[tuple[str, bool]]()
@@ -81,6 +87,15 @@ class Proxy:
         while self._writers:
             self._writers.pop().close()
 
+    def silence(self) -> None:
+        """Discards all further data of the open connections. A client that closes one still cancels its request."""
+        self.log("proxy: the open connections are silent")
+        self._silenced.update(self._writers)
+
+    def count(self, action: str) -> int:
+        """Returns the number of forwarded requests whose route ends with this action."""
+        return sum(point.route.endswith(f"/{action}") and not point.is_item for point in self.points)
+
     async def deliver_late_requests(self) -> None:
         while self._late:
             with contextlib.suppress(TimeoutError):
@@ -88,8 +103,8 @@ class Proxy:
 
     async def send_copy(self, node: int, request: Message) -> None:
         """Sends a request whose response the program never receives."""
-        async with exchange(self.nodes[node], request) as (response, _):
-            await self._observe(node, request, response)
+        async with exchange(self.nodes[node], request) as (response, reader):
+            await self._observe(node, request, await self._enclosed(reader) if response.is_envelope else response)
 
     def spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         self._tasks.append(asyncio.create_task(work))
@@ -106,7 +121,9 @@ class Proxy:
         """Reads ahead, so that a client that disconnects cancels its request at the node."""
         with contextlib.suppress(*BROKEN), contextlib.closing(writer), contextlib.ExitStack() as requests:
             while True:
-                requests.callback(self.spawn(self._respond(node, await read_message(reader), writer)).cancel)
+                request = await read_message(reader)
+                if writer not in self._silenced:
+                    requests.callback(self.spawn(self._respond(node, request, writer)).cancel)
 
     def _fault_at(self, route: str, is_item: bool) -> str | None:
         self._counts[route, is_item] += 1
@@ -126,12 +143,15 @@ class Proxy:
         try:
             await self._forward(node, request, writer)
         except BROKEN:
-            writer.close()
+            if writer not in self._silenced:
+                writer.close()
 
     async def _forward(self, node: int, request: Message, writer: asyncio.StreamWriter) -> None:
         route, other = route_of(request), (node + 1) % len(self.nodes)
         fault, copy = self._fault_at(route, False), None
         self.last_requests[route.rpartition("/")[2]] = request
+        if self.old_routes is not None and re.search(self.old_routes, route):
+            request.headers.pop("caucus-heartbeats", None)
         match fault:
             case "lose-request":
                 raise ConnectionAbortedError
@@ -147,17 +167,39 @@ class Proxy:
         async with exchange(self.nodes[node], request) as (response, reader):
             if copy:
                 copy.cancel()
+            if response.is_envelope:
+                # The fault applies to the enclosed response, which ends the wait.
+                await self._deliver(writer, response.encode())
+                enclosed = await self._enclosed(reader, writer)
+                await self._observe(node, request, enclosed)
+                await self._deliver(writer, chunk(enclosed.body) + chunk(b""), fault)
+                return
             await self._observe(node, request, response)
-            await deliver(writer, response.encode(), fault)
+            await self._deliver(writer, response.encode(), fault)
             if response.is_stream:
                 self.streaming.set()
                 async for line in read_lines(reader):
                     self.log(f"node {node + 1}: {line[:200]!r}")
                     fault = self._fault_at(route, True) if line.strip() else None
-                    await deliver(writer, chunk(line), fault)
+                    await self._deliver(writer, chunk(line), fault)
                     if fault == "end-stream":
                         break
-                writer.write(chunk(b""))
+                await self._deliver(writer, chunk(b""))
+
+    async def _enclosed(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter | None = None) -> Message:
+        """Forwards the heartbeats of an envelope, and returns the rest of its body with the enclosed status."""
+        rest = b""
+        async for line in read_lines(reader):
+            if rest or line.strip():
+                rest += line
+            elif writer:
+                await self._deliver(writer, chunk(line))
+                self.heartbeat.set()
+        return Message(f"HTTP/1.1 {json.loads(rest.splitlines()[0])['status']}", {}, rest)
+
+    async def _deliver(self, writer: asyncio.StreamWriter, data: bytes, fault: str | None = None) -> None:
+        if writer not in self._silenced:
+            await deliver(writer, data, fault)
 
 
 async def deliver(writer: asyncio.StreamWriter, data: bytes, fault: str | None) -> None:

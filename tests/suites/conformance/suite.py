@@ -12,10 +12,10 @@ from collections.abc import Iterable
 
 from suites.conformance.case import Case, Scenario
 from suites.conformance.cluster import OUTAGES, QUORUM_LOSS_S, Outage, RelayedCluster, await_service, pace
-from suites.conformance.proxy import ITEM_FAULTS, PROBE, REQUEST_FAULTS, Point
+from suites.conformance.proxy import ITEM_FAULTS, PROBE, REQUEST_FAULTS, SILENCE, Point
 from suites.conformance.scenarios import SCENARIOS
 
-FAULTS = ("none", *REQUEST_FAULTS, *ITEM_FAULTS, *OUTAGES)
+FAULTS = ("none", *REQUEST_FAULTS, *ITEM_FAULTS, SILENCE, *OUTAGES)
 THREADS_MAX = 500
 # The probes and keepalives of all open cases pass through one event loop, whose lag counts against the failover limit.
 FAILOVER_CASES_MAX = 70
@@ -48,7 +48,7 @@ class Suite:
         asyncio.get_running_loop().set_default_executor(concurrent.futures.ThreadPoolExecutor(THREADS_MAX))
         await await_service(self.cluster.endpoints)
         pairs = [(SCENARIOS[name], client) for name in self.options.scenarios for client in self.options.clients
-                 if SCENARIOS[name].supports(client)]
+                 if SCENARIOS[name].supports(client) and not (self.options.old_server and SCENARIOS[name].needs_heartbeats)]
         ordinary = [pair for pair in pairs if not pair[0].compacts]
         began = time.monotonic()
         await self.run_message_faults(ordinary)
@@ -61,6 +61,8 @@ class Suite:
     def applies(self, scenario: Scenario, client: str, fault: str) -> bool:
         if fault.startswith("repeat") and scenario.is_sent_once(client, self.options.old_server):
             return False
+        if fault == SILENCE and self.options.old_server:
+            return False
         return fault in self.options.faults and fault in (scenario.faults or FAULTS)
 
     def case(self, scenario: Scenario, client: str, fault: str, target: Point | None = None) -> Case:
@@ -71,10 +73,12 @@ class Suite:
         if set(self.options.faults) <= set(OUTAGES):
             return
         await self.run_cases(recordings := [self.case(*pair, "none") for pair in pairs])
-        plans = [(case.scenario, case.client, fault, point) for case in recordings if not case.failure
-                 for point in case.proxy.points if receives_faults(case.scenario, point)
-                 for fault in (ITEM_FAULTS if point.is_item else REQUEST_FAULTS)
-                 if self.applies(case.scenario, case.client, fault)]
+        plans: list[tuple[Scenario, str, str, Point | None]] = [
+            (case.scenario, case.client, fault, point) for case in recordings if not case.failure
+            for point in case.proxy.points if receives_faults(case.scenario, point)
+            for fault in (ITEM_FAULTS if point.is_item else REQUEST_FAULTS)
+            if self.applies(case.scenario, case.client, fault)]
+        plans += [(*pair, SILENCE, None) for pair in pairs if self.applies(*pair, SILENCE) and not pair[0].compacts]
         # The long cases spread over the run, so few are open at a time.
         random.Random(0).shuffle(plans)
         await self.run_cases(self.case(*plan) for plan in plans)

@@ -24,6 +24,10 @@ class Message:
     def is_stream(self) -> bool:
         return "transfer-encoding" in self.headers
 
+    @property
+    def is_envelope(self) -> bool:
+        return self.headers.get("content-type") == "application/vnd.caucus.envelope"
+
     def encode(self, **headers: str) -> bytes:
         fields = "".join(f"{name}: {value}\r\n" for name, value in (self.headers | headers).items())
         return f"{self.line}\r\n{fields}\r\n".encode() + self.body
