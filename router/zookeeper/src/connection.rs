@@ -16,12 +16,13 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::client::{Client, PendingZkReply, ZkBatchResult};
+use super::client::{Client, FinishedZkBatch, PendingZkReply};
 use super::disconnect::Disconnector;
 use super::failure::ZkFailure;
 use super::handshake::{establish, greet};
 use super::keepalive::{SessionRegistration, ZkTimeouts};
 use super::pipeline::{self, PipelinedRequest};
+use super::read::response_bytes;
 use super::slow::RunningZkBatch;
 use super::statistics::{ConnectionStats, LastResponse, StatsEntry};
 use super::tree::ZnodeTree;
@@ -51,6 +52,8 @@ struct ZkConnection {
     seen: u64,
     notifications: mpsc::Receiver<Notification>,
     run: Option<RunningZkBatch>,
+    /// The size of the largest response to the last batch of reads, which limits the next one.
+    response_bytes: usize,
     /// The rest of the last batch. The next batch and later events wait for it.
     unwritten: Option<UnwrittenZkBatch>,
     /// The number of pings without a response.
@@ -125,6 +128,7 @@ pub(super) async fn serve_client(
         seen,
         notifications,
         run: None,
+        response_bytes: 0,
         unwritten: None,
         pings: 0,
         unknown_xid: None,
@@ -201,7 +205,7 @@ impl ZkConnection {
                 }
                 Some((ran, took)) = OptionFuture::from(self.run.as_mut().map(RunningZkBatch::finish)) => {
                     self.run = None;
-                    self.finish_batch(ran.1?, took)?;
+                    self.finish_batch(ran, took)?;
                 }
                 Some(notification) = self.notifications.recv(), if takes_events => self.write_event(&notification),
                 () = &mut timer => {}
@@ -236,7 +240,7 @@ impl ZkConnection {
             covered.await;
             finished
         };
-        self.finish_batch(ran.1?, took)
+        self.finish_batch(ran, took)
     }
 
     fn check_timeouts(&self, last_activity: Instant) -> Result<Instant, ZkFailure> {
@@ -272,7 +276,7 @@ impl ZkConnection {
     fn start_batch(&mut self) {
         if self.run.is_none()
             && self.may_write()
-            && let Some(run) = pipeline::next(&mut self.queue)
+            && let Some(run) = pipeline::next(&mut self.queue, self.response_bytes)
         {
             // A concurrent renewal would find the lease revoked, and close the connection before the response.
             if matches!(&run, pipeline::ZkBatch::Alone(only) if only.request == Request::Close) {
@@ -334,7 +338,16 @@ impl ZkConnection {
     }
 
     /// Activates a batch's watches, and queues its responses with their events.
-    fn finish_batch(&mut self, mut ran: ZkBatchResult, took: Duration) -> Result<(), ZkFailure> {
+    fn finish_batch(
+        &mut self,
+        (batch, ran): FinishedZkBatch,
+        took: Duration,
+    ) -> Result<(), ZkFailure> {
+        let mut ran = ran?;
+        if matches!(batch, pipeline::ZkBatch::Reads(_)) {
+            let responses = ran.replies.iter().flat_map(|reply| &reply.answer);
+            self.response_bytes = responses.map(response_bytes).max().unwrap_or(0);
+        }
         let (lane, reader) = (&self.client.tree.lane, &self.client.reader);
         for reply in &mut ran.replies {
             if let Some(watch) = reply.watch.take() {

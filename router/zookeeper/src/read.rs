@@ -466,7 +466,7 @@ impl Client {
 }
 
 /// Returns the approximate memory that the variable part of a response takes.
-fn response_bytes(response: &ZkResponse) -> usize {
+pub(super) fn response_bytes(response: &ZkResponse) -> usize {
     match response {
         ZkResponse::Data(Some(data), _) | ZkResponse::EncodedChildren(data, _) => data.len(),
         ZkResponse::Names(names) => {
@@ -474,6 +474,13 @@ fn response_bytes(response: &ZkResponse) -> usize {
         }
         ZkResponse::Acl(acl, _) => {
             size_of_val(&acl[..]) + acl.iter().map(|entry| entry.id.len()).sum::<usize>()
+        }
+        ZkResponse::Multi(steps) => {
+            let sizes = steps.iter().map(|step| match step {
+                MultiStepResult::Applied(_, response) => response_bytes(response),
+                MultiStepResult::Refused(_) => 0,
+            });
+            sizes.sum()
         }
         _ => 0,
     }
