@@ -14,7 +14,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 const PUTS: u64 = 40;
 
 /// The families that every node with all three roles exports.
-const FAMILIES: [(&str, &str); 63] = [
+const FAMILIES: [(&str, &str); 64] = [
     // Request counts and latency, by route and status code.
     ("caucus_http_requests_total", "counter"),
     ("caucus_http_request_duration_seconds", "histogram"),
