@@ -112,7 +112,7 @@ impl Placement {
             Operation::AddGroups(count) => self.add_groups(*count, term).await?,
             Operation::EmptyGroup(it) => Command::EmptyGroup(GroupId(it.group), !it.undo),
             Operation::Pause(is_paused) => Command::Pause(*is_paused),
-            Operation::SetSplit(request) => self.set_split(request, term)?,
+            Operation::SetSplit(request) => return self.set_split(request, term).await,
             Operation::Forecast(_) => return Ok(self.forecast(term).await.response.clone()),
             Operation::Explain(_) => return Ok(self.explain(term).await),
             Operation::Abort(_) if self.require(FormatLevel::Release0_5).is_ok() => {

@@ -1,8 +1,8 @@
 //! Handles operator requests that split, merge or pin a directory.
 
-use caucus_api::placement::SetSplit;
 use caucus_api::placement::set_split::Action;
-use caucus_ring::{GroupId, SPLIT_RANGES_MAX, SplitMode, SplitRange};
+use caucus_api::placement::{OperationResult, SetSplit, TargetRange};
+use caucus_ring::{FormatLevel, GroupId, SPLIT_RANGES_MAX, SplitMode, SplitRange};
 
 use super::{OperatorResult, Rejected};
 use crate::catalog::{Catalog, Command, SplitCommand, SplitTarget};
@@ -10,11 +10,32 @@ use crate::planner::{self, Weights};
 use crate::service::Placement;
 
 impl Placement {
-    /// Builds the command for a request. The catalog validates the prefix and the split points.
-    pub(super) fn set_split(&self, request: &SetSplit, term: u64) -> OperatorResult<Command> {
+    /// Executes a request, and returns the ranges that it has set as the target. The catalog validates the prefix and the
+    /// split points.
+    pub(super) async fn set_split(&self, request: &SetSplit, term: u64) -> OperatorResult {
         let (catalog, health) = self.adjusted_health(term);
         let command = command(&catalog, &health.weights, request)?;
-        self.admit(Command::Split(command), &catalog, &health)
+        let split_target = match &command {
+            SplitCommand::SetTarget(target) if self.require(FormatLevel::Release0_6).is_ok() => {
+                target.ranges.iter().map(target_range).collect()
+            }
+            SplitCommand::SetTarget(_)
+            | SplitCommand::SetAuto(_)
+            | SplitCommand::BeginMove { .. }
+            | SplitCommand::Cancel => Vec::new(),
+        };
+        let command = self.admit(Command::Split(command), &catalog, &health)?;
+        Ok(OperationResult {
+            split_target,
+            ..self.done(Some(command)).await?
+        })
+    }
+}
+
+fn target_range(range: &SplitRange) -> TargetRange {
+    TargetRange {
+        start: range.start.clone().into(),
+        group: range.group.0,
     }
 }
 

@@ -245,3 +245,17 @@ impl SplitFixture {
         assert_eq!(repeated, self.incremented);
     }
 }
+
+/// `split --wait` compares the final ranges with this target, so it detects an abort that precedes the response.
+#[test]
+fn the_response_to_a_split_has_its_target_after_the_change_has_ended() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let shown = run_at(&cluster.endpoints(), "ring show --key /a/m -o json").json();
+    let owner = &shown["group"];
+    // No key has to move, so no map ever shows this target.
+    let body = json!({"action": "split", "prefix": "/a/", "at": ["/a/m"], "to": owner});
+    let response = cluster.client(1).post("/v1/splits", &body);
+    let target = json!([{"start": "/a/", "group": owner}, {"start": "/a/m", "group": owner}]);
+    assert_eq!(response.status, 200, "{}", response.text());
+    assert_eq!(response.json()["target"], target);
+}

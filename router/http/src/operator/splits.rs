@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use caucus_api::placement::SetSplit;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::set_split::Action;
+use caucus_api::placement::{SetSplit, TargetRange};
 use caucus_ring::{ClusterMap, Epoch, GroupId, SplitDirectory, SplitMode, SplitRange, Vnode};
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -151,6 +151,7 @@ async fn change(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let body = call.payload.read().await?;
     let mut request = body::parse::<SplitChange>(&body)?.request()?;
     let prefix = request.prefix.clone();
+    let is_split = matches!(request.action(), Action::Add | Action::Replace);
     if request.action() == Action::Replace {
         request.points = split_points::choose(frontend, &prefix, deadline).await?;
     }
@@ -160,16 +161,35 @@ async fn change(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let before = Epoch(operated.epoch.saturating_sub(1));
     let map = frontend.map_after(before, deadline).await;
     let mut response = json!({ "level": operated.level, "epoch": operated.epoch });
-    let Some(map) = map else {
-        return Ok(reply::value(StatusCode::ACCEPTED, &response));
+    let changing = map.as_ref().and_then(|map| map.splits().directory(&prefix));
+    let changing = changing.and_then(|directory| directory.target.clone());
+    let status = match map.is_none() || changing.is_some() {
+        true => StatusCode::ACCEPTED,
+        false => StatusCode::OK,
     };
-    let directory = map.splits().directory(&prefix);
-    let Some(directory) = directory.filter(|directory| directory.target.is_some()) else {
-        return Ok(reply::value(StatusCode::OK, &response));
-    };
-    let (owner, names) = (map.owner(directory.vnode), KeyNames::of(frontend));
-    response["target"] = describe_directory(directory, owner, &names)["target"].take();
-    Ok(reply::value(StatusCode::ACCEPTED, &response))
+    // The map may already show an abort or a later change, so the leader's target takes precedence.
+    let accepted = Vec::from_iter(operated.split_target.iter().map(split_range));
+    let accepted = Some(accepted).filter(|ranges| is_split && !ranges.is_empty());
+    if let (Some(ranges), Some(map)) = (accepted.or(changing), map.or_else(|| frontend.map())) {
+        let vnode = map.splits().directory(&prefix).map(|it| it.vnode);
+        let planned = SplitDirectory {
+            vnode: vnode.unwrap_or_else(|| map.vnode(&prefix)),
+            prefix: prefix.to_vec(),
+            mode: SplitMode::Manual,
+            ranges,
+            target: None,
+        };
+        let layout = planned.layout(map.owner(planned.vnode));
+        response["target"] = describe_ranges(&layout, &KeyNames::of(frontend));
+    }
+    Ok(reply::value(status, &response))
+}
+
+fn split_range(range: &TargetRange) -> SplitRange {
+    SplitRange {
+        start: range.start.to_vec(),
+        group: GroupId(range.group),
+    }
 }
 
 /// The results of [`mode_name`].
