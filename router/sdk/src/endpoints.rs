@@ -110,14 +110,14 @@ impl Endpoints {
     }
 
     /// Like `new`, with the CA and client certificate files for TLS. New connections use renewed files. If any file is
-    /// given, an endpoint without a scheme [tries TLS first](Self::preferring_tls).
+    /// given, an endpoint without a scheme tries TLS first. Such an endpoint falls back to plaintext, with a
+    /// [warning](Self::on_warning), only if it responds to the handshake with HTTP and has never completed one.
     pub fn with_tls(
         bases: &[String],
         timeout: Duration,
         files: &ClientFiles,
     ) -> Result<Endpoints, BadEndpoint> {
-        let has_files = *files != ClientFiles::default();
-        Endpoints::build(bases, timeout, &|| files.reloading_config(), has_files)
+        Endpoints::with_tls_loader(bases, timeout, files, &|| files.reloading_config())
     }
 
     /// Like `new`, with a function that builds the TLS configuration. It is called only for `https://` endpoints.
@@ -129,14 +129,14 @@ impl Endpoints {
         Endpoints::build(bases, timeout, tls_config, false)
     }
 
-    /// Like `with_tls_config`, but an endpoint without a scheme tries TLS first. Such an endpoint falls back to plaintext,
-    /// with a [warning](Self::on_warning), only if it responds to the handshake with HTTP and has never completed one.
-    pub fn preferring_tls(
+    /// Like `with_tls`, with a function that loads `files`, for a caller that caches the configuration.
+    pub fn with_tls_loader(
         bases: &[String],
         timeout: Duration,
-        tls_config: &dyn Fn() -> Result<ClientConfig, caucus_tls::Error>,
+        files: &ClientFiles,
+        load: &dyn Fn() -> Result<ClientConfig, caucus_tls::Error>,
     ) -> Result<Endpoints, BadEndpoint> {
-        Endpoints::build(bases, timeout, tls_config, true)
+        Endpoints::build(bases, timeout, load, *files != ClientFiles::default())
     }
 
     fn build(
@@ -291,7 +291,7 @@ impl Endpoints {
     }
 
     /// Returns the base URLs for a client of another protocol, with `http://` for each endpoint that
-    /// [falls back to plaintext](Self::preferring_tls).
+    /// [falls back to plaintext](Self::with_tls).
     pub async fn negotiated_bases(&self) -> Vec<String> {
         let negotiated = self.bases.iter().map(|base| async move {
             let url = base.parse().unwrap_or_default();

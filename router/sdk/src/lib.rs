@@ -29,7 +29,7 @@
 //!
 //! Endpoints that begin with `https://` use TLS and must present a certificate that the system trusts.
 //! [`Client::with_tls`] sets other CAs and a client certificate. With such files, an endpoint without a scheme
-//! [tries TLS first](Endpoints::preferring_tls).
+//! [tries TLS first](Endpoints::with_tls).
 //!
 //! A client that has never reached a node fails as soon as every endpoint has refused the connection.
 //! [`Endpoints::wait_for_cluster`] lets a program start while its cluster is down.

@@ -17,6 +17,8 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// The options of a short benchmark.
+const BENCH: &str = "--duration 1s --warmup 0s --keys 1 --clients 1";
 
 /// A TCP proxy that can disconnect its clients.
 struct Proxy {
@@ -116,6 +118,51 @@ fn an_endpoint_without_a_scheme_prefers_tls() {
     );
 }
 
+/// Starts a proxy that closes TLS connections and forwards all others, and returns its address.
+fn closing_tls_connections(node: String) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("an address").to_string();
+    std::thread::spawn(move || -> io::Result<()> {
+        loop {
+            let (client, mut first) = (listener.accept()?.0, [0]);
+            if client.peek(&mut first).is_ok() && first != [0x16] {
+                let server = TcpStream::connect(&node)?;
+                let (from, to) = (client.try_clone()?, server.try_clone()?);
+                forward(from, to, Arc::default(), <[u8]>::to_vec);
+                forward(server, client, Arc::default(), <[u8]>::to_vec);
+            }
+        }
+    });
+    address
+}
+
+#[test]
+fn a_benchmark_prefers_tls() {
+    let (secure, plain) = (
+        SecureCluster::start(1),
+        DevCluster::start(Options::nodes(1)),
+    );
+    let options = format!("{BENCH} --cacert {}", secure.ca.display());
+    let address = secure.cluster.address(1);
+    let put = format!("bench put {options}");
+    let encrypted = run_at(&address, &format!("{put} --user {}", SecureCluster::ROOT));
+    assert_eq!(encrypted.code, Some(0), "{encrypted:?}");
+    assert!(!encrypted.stderr.contains("not encrypted"), "{encrypted:?}");
+    // The scenarios send no credentials, but only a TLS connection receives the refusal.
+    let scenario = format!("bench waiters --target etcd-grpc {options}");
+    run_at(&address, &scenario).assert_stderr(1, &["user name is empty"]);
+    let unverified = format!("bench put {BENCH} --cacert /dev/null/ca.crt");
+    let unverified = run_at(&address, &unverified);
+    assert_eq!(unverified.code, Some(1), "{unverified:?}");
+    assert!(
+        !unverified.stderr.contains("not encrypted"),
+        "{unverified:?}"
+    );
+    for address in [plain.address(1), closing_tls_connections(plain.address(1))] {
+        run_at(&address, &put).assert_stderr(0, &["is not encrypted"]);
+    }
+}
+
 #[test]
 fn unused_tls_options_stop_no_benchmark_and_no_import() {
     let (source, target) = (
@@ -123,14 +170,13 @@ fn unused_tls_options_stop_no_benchmark_and_no_import() {
         DevCluster::start(Options::nodes(1)),
     );
     // Like a plaintext etcd, this proxy sends no HTTP response to a TLS handshake.
-    let proxy = Proxy::start(source.address(1), |chunk| {
-        assert_ne!(chunk[0], 0x16, "the benchmark has started a TLS handshake");
-        chunk.to_vec()
-    });
+    let proxy = closing_tls_connections(source.address(1));
     let options = "--cacert /dev/null/ca.crt";
-    let bench = format!("bench put --duration 1s --warmup 0s --keys 1 --clients 1 {options}");
     for kind in ["etcd-json", "rust-client"] {
-        let run = run_at(&proxy.address, &format!("{bench} --target {kind}"));
+        let run = run_at(
+            &proxy,
+            &format!("bench put {BENCH} {options} --target {kind}"),
+        );
         run.assert_stderr(0, &["is not encrypted"]);
     }
     // This port accepts connections and never responds.

@@ -241,20 +241,6 @@ impl Args {
         Some(caucus_sdk::authorization(user, password))
     }
 
-    /// Warns if an endpoint without a scheme leaves the TLS options unused. Trying TLS first would fail at a plaintext
-    /// etcd, which closes the connection without an HTTP response.
-    pub(super) fn warn_about_plaintext(&self) {
-        if self.tls.files() != Default::default()
-            && self.target != BenchTarget::Zookeeper
-            && let Some(endpoint) = self.endpoints.iter().find(|it| !it.contains("://"))
-        {
-            caucus_cli::notice!(
-                "warning: {endpoint} has no scheme, so the connection is not encrypted despite the TLS options; \
-                 write https://{endpoint} to use TLS, or http://{endpoint} to accept plaintext"
-            );
-        }
-    }
-
     /// Fills in the defaults that depend on other options, and rejects invalid combinations.
     pub(super) fn validate(mut self) -> Result<Self, Error> {
         let refuse = |message: &str| Err(Error::Options(message.to_owned()));

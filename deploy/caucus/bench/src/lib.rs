@@ -34,6 +34,7 @@ mod process;
 mod report;
 mod rust_client;
 mod scenario;
+mod schemes;
 mod tally;
 mod target;
 mod workload;
@@ -56,8 +57,9 @@ pub fn run(args: Args, is_development_build: bool) -> Result<(), Fatal> {
 }
 
 async fn measure(args: Args, is_development_build: bool) -> Result<(), Error> {
-    let args = Arc::new(args.validate()?);
-    args.warn_about_plaintext();
+    let mut args = args.validate()?;
+    schemes::negotiate(&mut args).await?;
+    let args = Arc::new(args);
     let print = |text: String| {
         if is_development_build {
             caucus_cli::notice!(

@@ -156,10 +156,7 @@ pub(crate) fn connect(
             FIRST.get_or_init(|| (files.clone(), config.clone()));
         }),
     };
-    let endpoints = match *files == ClientFiles::default() {
-        true => Endpoints::with_tls_config(bases, timeout, &config),
-        false => Endpoints::preferring_tls(bases, timeout, &config),
-    };
+    let endpoints = Endpoints::with_tls_loader(bases, timeout, files, &config);
     let endpoints = endpoints.map(|it| it.on_warning(|text| crate::notice!("warning: {text}")));
     // A TLS error names its file.
     endpoints.map_err(|bad| match bad.is_tls() {

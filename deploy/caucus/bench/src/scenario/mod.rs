@@ -16,9 +16,11 @@ use caucus_etcd::etcdserverpb::kv_client::KvClient;
 use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
 use caucus_etcd::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use futures::{StreamExt as _, TryStreamExt as _};
-use tonic::transport::{Channel, Endpoint};
+use hyper_util::rt::TokioIo;
+use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::args::{Args, Workload};
+use super::dial::Dial;
 use super::driver::BenchOutcome;
 use super::error::Error;
 use super::process::UsageSample;
@@ -44,14 +46,21 @@ async fn connect(args: &Args) -> Result<Vec<Channel>, Error> {
     for (_, endpoint) in (0..args.connections()).zip(args.endpoints.iter().cycle()) {
         let failed = |cause: tonic::transport::Error| Error::Prepare {
             endpoint: endpoint.clone(),
-            cause: cause.to_string(),
+            cause: caucus_tls::root_cause(&cause),
         };
-        let address = match endpoint.contains("://") {
-            true => endpoint.clone(),
-            false => format!("http://{endpoint}"),
-        };
-        let target = Endpoint::from_shared(address).map_err(failed)?;
-        channels.push(target.connect().await.map_err(failed)?);
+        let dial = Dial::new(args, endpoint, "h2").map_err(|it| it.unprepared(endpoint))?;
+        let target = Endpoint::from_shared(format!("http://{}", dial.authority));
+        let dialer = tower::service_fn(move |_: Uri| {
+            let dial = dial.clone();
+            async move { dial.connect().await.map(TokioIo::new) }
+        });
+        let target = target.map_err(failed)?;
+        channels.push(
+            target
+                .connect_with_connector(dialer)
+                .await
+                .map_err(failed)?,
+        );
     }
     Ok(channels)
 }
