@@ -50,7 +50,17 @@ impl Fake {
         let body = request.into_body().collect().await?.to_bytes();
         *self.requests.lock().unwrap() += 1;
         let body: Value = serde_json::from_slice(&body).unwrap();
-        let operations = body["operations"].as_array().unwrap();
+        // A transaction has no key that another client has written.
+        let Some(operations) = body["operations"].as_array() else {
+            if let Some(put) = body.pointer("/then/0/put") {
+                let key = put["key"].as_str().unwrap().to_owned();
+                self.stored
+                    .lock()
+                    .unwrap()
+                    .insert(key, put["value"].clone());
+            }
+            return Ok(Response::new(Full::from(r#"{"revision": 1}"#)));
+        };
         let keys: Vec<&str> = operations
             .iter()
             .map(|op| op["put"]["key"].as_str().unwrap())
