@@ -6,8 +6,9 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use caucus_api::RequestBody;
 use caucus_api::shard::{self, Write};
+use caucus_api::{ReplyBody, RequestBody};
+use caucus_ring::{ClusterMap, FormatLevel};
 use futures::future::join_all;
 use prost::Message;
 use tokio::time::Instant;
@@ -19,7 +20,7 @@ use crate::get::read;
 use crate::retry::{AttemptError, Retry};
 use crate::router::SequenceTicket;
 use crate::write::{Written, written};
-use crate::{Error, Read, Router};
+use crate::{Error, PartialRead, Read, Router};
 
 /// An operation ready to be sent.
 struct Prepared {
@@ -43,6 +44,13 @@ pub enum Op {
         /// The key.
         key: Bytes,
     },
+    /// Reads a key, but omits a large value. Below format level 14, no value is omitted.
+    GetUpTo {
+        /// The key.
+        key: Bytes,
+        /// The size above which the value is omitted.
+        value_bytes_max: u32,
+    },
 }
 
 /// The result of one operation of a batch.
@@ -50,8 +58,10 @@ pub enum Op {
 pub enum OpAnswer {
     /// The result of [`Op::Write`].
     Written(Written),
-    /// The result of [`Op::Get`].
+    /// The result of [`Op::Get`], or of [`Op::GetUpTo`] with its value.
     Read(Read),
+    /// The result of [`Op::GetUpTo`] without its value.
+    Partial(PartialRead),
 }
 
 impl Router {
@@ -59,7 +69,9 @@ impl Router {
     pub async fn batch(&self, ops: Vec<Op>, deadline: Instant) -> Vec<Result<OpAnswer, Error>> {
         let count = ops.len();
         let ticket = self.begin(count as u64);
-        let ops = prepare(ops, &ticket, self.rules_version());
+        let supports_omission = |map: &ClusterMap| map.pending().supports(FormatLevel::Release0_6);
+        let can_omit = self.table().is_some_and(|it| supports_omission(it.map()));
+        let ops = prepare(ops, &ticket, self.rules_version(), can_omit);
         let _open = self.count_as_open(count);
         let turns = ops.iter().map(|op| op.turn + 1).max().unwrap_or(0);
         let mut answers: Vec<Option<Result<OpAnswer, Error>>> = Vec::new();
@@ -201,7 +213,20 @@ impl Router {
     }
 }
 
-fn prepare(ops: Vec<Op>, ticket: &SequenceTicket<'_>, rules_version: u64) -> Vec<Prepared> {
+fn prepare(
+    ops: Vec<Op>,
+    ticket: &SequenceTicket<'_>,
+    rules_version: u64,
+    can_omit: bool,
+) -> Vec<Prepared> {
+    let get = |key: Bytes, value_bytes_max: u32| {
+        let get = shard::Get {
+            key: key.clone(),
+            value_bytes_max: if can_omit { value_bytes_max } else { 0 },
+            ..shard::Get::default()
+        };
+        (key, RequestBody::Get(get))
+    };
     let mut turns: HashMap<Bytes, usize> = HashMap::with_capacity(ops.len());
     ops.into_iter()
         .enumerate()
@@ -213,13 +238,11 @@ fn prepare(ops: Vec<Op>, ticket: &SequenceTicket<'_>, rules_version: u64) -> Vec
                     let encoded = write.encode_to_vec();
                     (write.key, RequestBody::Write(encoded.into()))
                 }
-                Op::Get { key } => {
-                    let get = shard::Get {
-                        key: key.clone(),
-                        ..shard::Get::default()
-                    };
-                    (key, RequestBody::Get(get))
-                }
+                Op::Get { key } => get(key, 0),
+                Op::GetUpTo {
+                    key,
+                    value_bytes_max,
+                } => get(key, value_bytes_max),
             };
             let before = turns.entry(key.clone()).or_insert(0);
             let turn = *before;
@@ -230,8 +253,16 @@ fn prepare(ops: Vec<Op>, ticket: &SequenceTicket<'_>, rules_version: u64) -> Vec
 }
 
 fn answer_of(op: &Prepared, reply: shard::Reply) -> Result<OpAnswer, Error> {
-    match op.body {
-        RequestBody::Write(_) => written(reply).map(OpAnswer::Written),
+    match (&op.body, &reply.body) {
+        (RequestBody::Write(_), _) => written(reply).map(OpAnswer::Written),
+        (_, Some(ReplyBody::Found(found))) if found.omitted_bytes > 0 => {
+            let value_bytes = found.omitted_bytes as usize;
+            Ok(OpAnswer::Partial(PartialRead {
+                key: op.key.clone(),
+                read: read(reply)?,
+                value_bytes,
+            }))
+        }
         _ => read(reply).map(OpAnswer::Read),
     }
 }

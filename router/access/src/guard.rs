@@ -295,7 +295,7 @@ impl Frontend {
                     Ok(()) => self.check_write(write, deadline).await,
                     Err(error) => Err(error),
                 },
-                Op::Get { key } => {
+                Op::Get { key } | Op::GetUpTo { key, .. } => {
                     each.enter(AuthAction::Key(Access::Read, key), deadline)
                         .await
                 }
@@ -373,7 +373,7 @@ impl Frontend {
 fn size_of_op(op: &Op) -> usize {
     match op {
         Op::Write(write) => write.encoded_len(),
-        Op::Get { key } => key.len(),
+        Op::Get { key } | Op::GetUpTo { key, .. } => key.len(),
     }
 }
 

@@ -1,8 +1,8 @@
-//! Listings whose pages share one pinned revision.
+//! Reads in several steps that share one pinned revision.
 
 use caucus_api::shard::Item;
 use caucus_ring::Revision;
-use caucus_router::{Error, HistoryPin, Listing, Page, Reason};
+use caucus_router::{Error, HistoryPin, Listing, Page, PartialRead, Read, Reason};
 use tokio::time::Instant;
 
 use crate::frontend::Frontend;
@@ -11,6 +11,15 @@ impl Frontend {
     /// Pins a revision that this node has chosen, or one at which the reader has already succeeded.
     pub fn pin(&self, revision: Revision) -> HistoryPin {
         self.shared.router.pin(revision)
+    }
+
+    /// Fetches the value of a partial read. Its batch has already checked the permission and charged for the value.
+    pub async fn complete_read(
+        &self,
+        partial: &PartialRead,
+        deadline: Instant,
+    ) -> Result<Read, Error> {
+        self.shared.router.complete_read(partial, deadline).await
     }
 
     /// Pins the last revision that the oracle has granted.

@@ -1,13 +1,18 @@
 //! `POST /v1/batch`: many independent operations in one request, each with its own result.
 
 use std::borrow::Cow;
+use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::{iter, vec};
+use std::time::Duration;
+use std::vec;
 
 use bytes::Bytes;
+use caucus_access::Frontend;
 use caucus_api::limits::BATCH_OPERATIONS_MAX;
 use caucus_ring::Revision;
-use caucus_router::{Error, Op, OpAnswer};
+use caucus_router::{Error, HistoryPin, Op, OpAnswer};
+use futures::future::join_all;
+use futures::{StreamExt, stream};
 use http::StatusCode;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
@@ -22,6 +27,8 @@ use super::{body, condition, key, kv, reply};
 
 /// The size at which a chunk of the response ends. A response of one chunk has a `Content-Length`.
 const CHUNK_BYTES: usize = 4 << 20;
+/// The reads of a batch divide this size equally. A value above its share is fetched when the response reaches it.
+const VALUES_BYTES_MAX: usize = 32 << 20;
 
 #[derive(serde::Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -141,11 +148,15 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Handled {
 
     let mut plan: Vec<Result<BatchOpContext, Problem>> = Vec::with_capacity(operations.len());
     let mut ops = Vec::with_capacity(operations.len());
+    let reads = operations.iter().filter(|it| matches!(it, OpBody::Get(_)));
+    let value_bytes_max = (VALUES_BYTES_MAX / reads.count().max(1)) as u32;
     for operation in operations {
-        plan.push(op_of(operation, &body).map(|(context, op)| {
-            ops.push(op);
-            context
-        }));
+        plan.push(
+            op_of(operation, &body, value_bytes_max).map(|(context, op)| {
+                ops.push(op);
+                context
+            }),
+        );
     }
     let deadline = Instant::now() + timeout;
     let mut answers = frontend.batch(ops, deadline).await;
@@ -156,18 +167,31 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Handled {
             *answer = Err(error.clone());
         }
     }
+    let revisions = answers.iter().filter_map(|answer| match answer {
+        Ok(OpAnswer::Partial(read)) => Some(read.head().revision),
+        Ok(OpAnswer::Read(_) | OpAnswer::Written(_)) | Err(_) => None,
+    });
+    let pin = revisions.min().map(|revision| frontend.pin(revision));
     let mut encoder = BatchEncoder {
         plan: plan.into_iter(),
-        answers: answers.into_iter(),
+        answers: answers.into(),
         highest: frontend.highest(),
+        frontend: frontend.clone(),
+        timeout,
+        _pin: pin,
     };
-    let first = encoder.chunk(br#"{"results":["#);
+    let first = encoder.chunk(br#"{"results":["#).await;
     if encoder.is_done() {
         return Ok(reply::whole(reply::json(StatusCode::OK, first)));
     }
-    let rest = iter::from_fn(move || (!encoder.is_done()).then(|| encoder.chunk(b"")));
-    let chunks = iter::once(first).chain(rest).map(Ok::<_, Infallible>);
-    let stream = axum::body::Body::from_stream(futures::stream::iter(chunks));
+    let rest = stream::unfold(encoder, |mut encoder| async move {
+        if encoder.is_done() {
+            return None;
+        }
+        Some((encoder.chunk(b"").await, encoder))
+    });
+    let chunks = stream::iter([first]).chain(rest).map(Ok::<_, Infallible>);
+    let stream = axum::body::Body::from_stream(chunks);
     Ok(reply::streamed(
         reply::json(StatusCode::OK, Vec::new()).map(|_| stream),
     ))
@@ -176,8 +200,13 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Handled {
 /// Encodes results as the client reads them. JSON escapes can make a value six times as large.
 struct BatchEncoder {
     plan: vec::IntoIter<Result<BatchOpContext, Problem>>,
-    answers: vec::IntoIter<Result<OpAnswer, Error>>,
+    answers: VecDeque<Result<OpAnswer, Error>>,
     highest: Revision,
+    frontend: Frontend,
+    /// The timeout of each fetch. The request's own deadline would expire while a slow client reads.
+    timeout: Duration,
+    /// Keeps the omitted values that later writes replace.
+    _pin: Option<HistoryPin>,
 }
 
 impl BatchEncoder {
@@ -185,14 +214,35 @@ impl BatchEncoder {
         self.plan.as_slice().is_empty()
     }
 
+    /// Fetches the next omitted values concurrently, until they fill a chunk.
+    async fn fetch_omitted(&mut self) {
+        let (frontend, deadline) = (&self.frontend, Instant::now() + self.timeout);
+        let (mut fetches, mut bytes) = (Vec::new(), 0);
+        for (at, answer) in self.answers.iter().enumerate() {
+            if bytes < CHUNK_BYTES
+                && let Ok(OpAnswer::Partial(read)) = answer
+            {
+                bytes += read.value_bytes();
+                fetches.push(async move { (at, frontend.complete_read(read, deadline).await) });
+            }
+        }
+        let fetched = join_all(fetches).await;
+        for (at, read) in fetched {
+            self.answers[at] = read.map(OpAnswer::Read);
+        }
+    }
+
     /// Returns `start` and the next results. The last chunk also ends the document.
-    fn chunk(&mut self, start: &[u8]) -> Vec<u8> {
+    async fn chunk(&mut self, start: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(64 + self.plan.len() * 96);
         out.extend_from_slice(start);
         while out.len() < CHUNK_BYTES
             && let Some(context) = self.plan.next()
         {
-            let written = context.and_then(|context| match self.answers.next() {
+            if matches!(self.answers.front(), Some(Ok(OpAnswer::Partial(_)))) {
+                self.fetch_omitted().await;
+            }
+            let written = context.and_then(|context| match self.answers.pop_front() {
                 Some(answer) => write_answer(&mut out, &context, answer?, &mut self.highest),
                 None => Err(Problem::new(
                     Code::Unavailable,
@@ -215,7 +265,12 @@ impl BatchEncoder {
 
 /// Whether a result may confirm the holder of a lock.
 fn is_leased_read(answer: &Result<OpAnswer, Error>) -> bool {
-    matches!(answer, Ok(OpAnswer::Read(read)) if read.record.as_ref().is_some_and(|it| it.lease != 0))
+    let read = match answer {
+        Ok(OpAnswer::Read(read)) => read,
+        Ok(OpAnswer::Partial(read)) => read.head(),
+        Ok(OpAnswer::Written(_)) | Err(_) => return false,
+    };
+    read.record.as_ref().is_some_and(|it| it.lease != 0)
 }
 
 fn parse(body: &Bytes) -> Result<Vec<OpBody<'_>>, Problem> {
@@ -229,12 +284,23 @@ fn parse(body: &Bytes) -> Result<Vec<OpBody<'_>>, Problem> {
     Ok(parsed.operations)
 }
 
-fn op_of(operation: OpBody<'_>, body: &Bytes) -> Result<(BatchOpContext, Op), Problem> {
+fn op_of(
+    operation: OpBody<'_>,
+    body: &Bytes,
+    value_bytes_max: u32,
+) -> Result<(BatchOpContext, Op), Problem> {
     match operation {
         OpBody::Put(put) => put_of(put, body).map_err(Problem::of_write),
         OpBody::Get(get) => {
             let key = key_of(get.key, get.key64, body)?;
-            Ok((BatchOpContext::other(&key), Op::Get { key }))
+            let context = BatchOpContext::other(&key);
+            Ok((
+                context,
+                Op::GetUpTo {
+                    key,
+                    value_bytes_max,
+                },
+            ))
         }
         OpBody::Delete(delete) => {
             let key = key_of(delete.key, delete.key64, body).map_err(Problem::of_write)?;
@@ -306,6 +372,7 @@ fn write_answer(
                 None => Err(Problem::new(Code::KeyNotFound, "no such key")),
             }
         }
+        OpAnswer::Partial(_) => Err(Problem::new(Code::Unavailable, "the value was not fetched")),
     };
     result.end();
     wrote.inspect_err(|_| out.truncate(start))

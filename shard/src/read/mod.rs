@@ -385,13 +385,19 @@ impl Reads {
         {
             record.value.clear();
         }
+        let limit = get.value_bytes_max as usize;
+        let large = record
+            .as_mut()
+            .filter(|it| limit > 0 && it.value.len() > limit);
+        let omitted_bytes = large.map_or(0, |it| std::mem::take(&mut it.value).len() as u32);
         let shown = record.iter().chain(&beside);
         let revision = shown.map(|record| record.mod_revision).max();
-        let beside = beside.map(Box::new);
-        Ok((
-            ReplyBody::Found(Found { record, beside }),
-            revision.unwrap_or(0),
-        ))
+        let found = Found {
+            record,
+            beside: beside.map(Box::new),
+            omitted_bytes,
+        };
+        Ok((ReplyBody::Found(found), revision.unwrap_or(0)))
     }
 
     /// Returns the status of an attempt, for a query that was confirmed in `term`.

@@ -150,6 +150,7 @@ impl MeteredResult for OpAnswer {
     fn returned_bytes(&self) -> usize {
         match self {
             OpAnswer::Read(read) => read.returned_bytes(),
+            OpAnswer::Partial(read) => read.head().returned_bytes() + read.value_bytes(),
             OpAnswer::Written(written) => written.returned_bytes(),
         }
     }

@@ -1,16 +1,26 @@
 //! Tests of `POST /v1/batch`.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::cancellations::{CallbackGroups, router};
+use crate::cancellations::{CallbackGroups, router, router_with_map};
+use crate::disconnects::node::InProcessNode;
 use crate::support;
 
+use bytes::Bytes;
 use caucus_api::shard::{Found, Record};
 use caucus_api::{Failure, ReplyBody, RequestBody};
+use caucus_client::AuthCache;
+use caucus_frontend::Frontend;
+use caucus_frontend::http::HttpOptions;
+use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_router::{Op, OpAnswer};
 use serde_json::{Value, json};
 use support::FrontendServer;
+use support::client::Client;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 #[tokio::test]
@@ -189,4 +199,95 @@ async fn repeated_reads_of_a_key_share_one_buffer() {
         other => panic!("{other:?}"),
     };
     assert_eq!(buffer(1), buffer(2));
+}
+
+/// Sends a batch that reads 1,024 values of 1 MiB. Returns the number of values that the router has fetched when the
+/// response begins.
+async fn values_fetched_before_the_response(level: FormatLevel) -> usize {
+    let (value, fetched) = (
+        Bytes::from(vec![b'v'; 1 << 20]),
+        Arc::new(AtomicUsize::new(0)),
+    );
+    let count = fetched.clone();
+    let respond = move |request: RequestBody| {
+        let RequestBody::Get(get) = request else {
+            return None;
+        };
+        let (mut found, mut record) = (Found::default(), Record::default());
+        if (1..1 << 20).contains(&get.value_bytes_max) {
+            found.omitted_bytes = 1 << 20;
+        } else {
+            record.value = value.clone();
+            count.fetch_add(1, Ordering::SeqCst);
+        }
+        found.record = Some(record);
+        Some(ReplyBody::Found(found))
+    };
+    let mut content = support::map(1).content().clone();
+    content.pending.level = level.number();
+    let (map, open) = (ClusterMap::new(content).unwrap(), Mutex::default());
+    let router = router_with_map(Arc::new(CallbackGroups { respond, open }), map.into(), || 5);
+    let frontend = Frontend::new(router, AuthCache::without_users(), None);
+    let (address, stop, _) = support::listen(&frontend, HttpOptions::default()).await;
+    let gets = (0..1024).map(|key| json!({"get": {"key": key.to_string()}}));
+    let body = json!({ "operations": Vec::from_iter(gets) }).to_string();
+    let request = format!(
+        "POST /v1/batch?timeout=60 HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let (mut socket, mut status) = (TcpStream::connect(address).await.unwrap(), [0; 12]);
+    socket.write_all(request.as_bytes()).await.unwrap();
+    socket.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+    stop.cancel();
+    fetched.load(Ordering::SeqCst)
+}
+
+#[tokio::test]
+async fn large_values_are_fetched_as_the_client_reads() {
+    let fetched = values_fetched_before_the_response(FormatLevel::Release0_6).await;
+    assert!((1..=64).contains(&fetched), "{fetched}");
+    let fetched = values_fetched_before_the_response(FormatLevel::Release0_5).await;
+    assert_eq!(fetched, 1024, "older nodes receive no limit");
+}
+
+#[tokio::test]
+async fn a_partial_read_keeps_its_order_among_the_writes_of_its_key() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let (address, stop, _) = support::listen(&node.frontend, HttpOptions::default()).await;
+    let [old, new] = ["o", "n"].map(|it| it.repeat(40 << 10));
+    let put = |key: &str, value: &str| json!({"put": {"key": key, "value": value}});
+    let get = |key: &str| json!({"get": {"key": key}});
+    let mut operations = vec![put("a", &old), get("a"), put("a", &new), get("a")];
+    operations.extend([
+        put("b", &old),
+        get(""),
+        get("b"),
+        json!({"delete": {"key": "b"}}),
+    ]);
+    operations.extend((operations.len()..1024).map(|key| get(&key.to_string())));
+    let body = json!({ "operations": operations });
+    let response = Client::connect(&address).await.batch(&body).await.json();
+    for (at, value) in [(1, &old), (3, &new), (6, &old)] {
+        let result = &response["results"][at];
+        assert!(
+            result["get"]["value"] == **value,
+            "{at}: {}",
+            result["error"]
+        );
+    }
+    assert_eq!(response["results"][5]["error"]["code"], "key_empty");
+
+    let ops = [40 << 10, (40 << 10) - 1].map(|value_bytes_max| Op::GetUpTo {
+        key: "a".into(),
+        value_bytes_max,
+    });
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let results = node.frontend.batch(ops.into(), deadline).await;
+    let [Ok(OpAnswer::Read(_)), Ok(OpAnswer::Partial(read))] = &results[..] else {
+        panic!("only a value above the limit is omitted");
+    };
+    assert_eq!(read.value_bytes(), 40 << 10);
+    assert!(read.head().record.as_ref().unwrap().value.is_empty());
+    stop.cancel();
 }

@@ -32,7 +32,7 @@ impl Groups for MovingLeaseGroups {
                     lease: LEASE * u64::from(get.key != "detached"),
                     ..Record::default()
                 }),
-                beside: None,
+                ..Found::default()
             }),
             _ => panic!("expected a lease call or a get"),
         };

@@ -72,7 +72,7 @@ pub(super) async fn write_keys(
     for (entry, answer) in plain.into_iter().zip(answers) {
         let result = match answer {
             Ok(OpAnswer::Written(done)) => resolve(frontend, entry, done.outcome, deadline).await,
-            Ok(OpAnswer::Read(_)) => Err(raced()),
+            Ok(OpAnswer::Read(_) | OpAnswer::Partial(_)) => Err(raced()),
             Err(error) => Err(error.into()),
         };
         match result {

@@ -131,7 +131,7 @@ impl MemoryGroups {
                 }
                 ReplyBody::Found(Found {
                     record,
-                    beside: None,
+                    ..Found::default()
                 })
             }
             Some(RequestBody::List(list)) => {

@@ -458,6 +458,7 @@ fn replies() {
         ReplyBody::Found(Found {
             record: Some(record),
             beside: None,
+            omitted_bytes: 0,
         }),
         ReplyBody::Found(Found::default()),
         ReplyBody::Listed(listed),
