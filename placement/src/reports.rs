@@ -97,6 +97,7 @@ impl Reports {
             self.remember(&catalog, node, report.about.as_ref());
             if let Some(about) = &report.about {
                 work.reserves.record(&catalog, node, about);
+                work.overruns.record(&catalog, node, about, now);
             }
             work.colocation.record(&report.contention, now);
             work.copies.take(&catalog, report);
@@ -204,6 +205,7 @@ impl Reports {
         let (liveness, work) = self.of(&mut current, term, now);
         liveness.record_alive(node, now);
         work.reserves.forget(node);
+        work.overruns.forget(node);
         drop(current);
         let mut known = self.about.lock().expect("the mutex is not poisoned");
         let about = known.entry(node).or_default();

@@ -12,7 +12,7 @@ use crate::catalog::Catalog;
 use crate::colocation::{ColocationInputs, ColocationTracker};
 use crate::planner::{CopyKind, GROUP_COST_MIN, PlannerLimits, VnodeLoad, Weights};
 use crate::progress::{CopyTracker, WorkTracker};
-use crate::scheduler::{Action, Decision, DiskReserves, Health, Timers};
+use crate::scheduler::{Action, CopyOverruns, Decision, DiskReserves, Health, Timers};
 use crate::split_tracker::{SplitConditions, SplitTracker};
 
 /// The time constant of the moving average of request rates.
@@ -30,6 +30,7 @@ pub(crate) struct LoadTracker {
     pub(crate) progress: WorkTracker,
     pub(crate) copies: CopyTracker,
     pub(crate) reserves: DiskReserves,
+    pub(crate) overruns: CopyOverruns,
     /// The last time at which moves delayed a deposition.
     pub(crate) deposition_at: Option<Duration>,
     /// By vnode and group. The group is 0 unless the vnode is split.
@@ -185,6 +186,7 @@ impl LoadTracker {
         colocated.union_with(&self.splits.links.strong);
         health.weights.colocated = colocated;
         health.weights.costs = self.copies.costs.clone();
+        health.estimate_factors = self.overruns.factors();
         health.steady_since = self.steady_since(map, now);
         self.timers.now = now;
         health.timers = self.timers.clone();

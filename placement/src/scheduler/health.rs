@@ -33,6 +33,8 @@ pub(crate) struct Health {
     pub(crate) overflowed: BTreeSet<NodeId>,
     /// The free bytes above the reserve, for each node that has reported its free space.
     pub(crate) headroom: BTreeMap<NodeId, u64>,
+    /// The factor for the estimated sizes of copies, for each node on which copies have exceeded their estimates.
+    pub(crate) estimate_factors: BTreeMap<NodeId, u64>,
     /// The new nodes that are about to replace another node, each with that node.
     pub(crate) reserved: BTreeMap<NodeId, NodeId>,
     /// The corrupt replicas that can be rebuilt safely and automatically.

@@ -123,7 +123,9 @@ impl Health {
         if bytes == 0 {
             return None;
         }
-        let Some(left) = room.checked_sub(bytes) else {
+        let factor = self.estimate_factors.get(&node).copied().unwrap_or(1);
+        let Some(left) = (room / factor).checked_sub(bytes) else {
+            let bytes = bytes.saturating_mul(factor);
             return Some(Hold::CopyTooLarge { node, bytes });
         };
         let replica = |id: GroupId| catalog.group(id)?.replica_on(node).map(|it| it.id);

@@ -1,11 +1,13 @@
 //! Tests that no copy starts unless it fits.
 
+use std::time::Duration;
+
 use caucus_api::placement::{DiskReport, NodeStatus};
 use caucus_ring::{FormatLevel, GroupId, NodeId, Ring, Vnode};
 
 use super::policy::Condition;
 use super::tests::{healthy, vnode_move};
-use super::{Constraints, DiskReserves, Health, Hold, Policy, Proposal, admit};
+use super::{Constraints, CopyOverruns, DiskReserves, Health, Hold, Policy, Proposal, admit};
 use crate::catalog::{Catalog, ChangeReplicas, Command, PlanCommand, PlanSteps};
 use crate::planner::tests::serving;
 use crate::planner::{PlannerLimits, VnodeLoad, Weights};
@@ -122,4 +124,46 @@ fn a_low_disk_reveals_its_reserve_until_the_node_restarts() {
     assert_eq!(reserves.headroom(NODE, &recovered), Some(500 * MIB));
     reserves.forget(NODE);
     assert_eq!(reserves.headroom(NODE, &recovered), Some(936 * MIB));
+}
+
+#[test]
+fn a_copy_that_has_exceeded_its_estimate_waits_for_more_space() {
+    let (idle, mut moving) = (serving(64, 4), serving(64, 4));
+    moving.apply(vnode_move(&idle, 1, 2)).answer.unwrap();
+    let mut overruns = CopyOverruns::default();
+    let mut report = |catalog: &Catalog, (free, stored): (u64, u64), hours: u64| {
+        let about = NodeStatus {
+            free_bytes: free * MIB,
+            disk_bytes: stored * MIB,
+            low_space: free < 64,
+            ..NodeStatus::default()
+        };
+        overruns.record(catalog, NODE, &about, Duration::from_secs(hours * 3600));
+        let mut health = sized(&idle, 10 * MIB, 50 * MIB);
+        health.estimate_factors = overruns.factors();
+        let command = vnode_move(&idle, 1, 2);
+        hold(&idle, &health, Policy::PlannedMoves, command)
+    };
+    let (empty, filled_by_others, filled_by_store) = ((114, 0), (60, 5), (60, 54));
+    for (catalog, disk) in [
+        // These reports show no overrun.
+        (&idle, empty),
+        (&moving, filled_by_others),
+        (&idle, empty),
+        (&idle, filled_by_store),
+        (&idle, empty),
+        // The first overrun counts once, and twice the estimate still fits.
+        (&moving, filled_by_store),
+        (&moving, filled_by_store),
+        (&idle, empty),
+        (&moving, empty),
+    ] {
+        assert_eq!(report(catalog, disk, 0), None);
+    }
+    // The abort precedes the report of the second overrun.
+    let (node, bytes) = (NODE, 80 * MIB);
+    let too_large = Some(Hold::CopyTooLarge { node, bytes });
+    assert_eq!(report(&idle, filled_by_store, 0), too_large);
+    assert_eq!(report(&idle, empty, 23), too_large);
+    assert_eq!(report(&idle, empty, 24), None);
 }
