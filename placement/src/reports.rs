@@ -235,9 +235,7 @@ impl Reports {
             disputed: repairs::disputed_groups(catalog, |node| known.get(&node)),
             overflowed: work.progress.overflowed(now),
             led_for: liveness.age(now),
-            is_deposing: work
-                .deposition_at
-                .is_some_and(|at| now < at + DEPOSITION_HOLD),
+            is_deposing: (work.deposition_at).is_some_and(|at| now < at + DEPOSITION_HOLD),
             oracle: catalog
                 .placement()
                 .and_then(|it| Some(it.replica(self.replica)?.node)),
@@ -267,11 +265,8 @@ impl Reports {
                 health.contradicted.insert(id);
             }
             // A level reported in an earlier term may come from a different release.
-            if let Some(about) = latest {
-                health
-                    .levels
-                    .insert(id, about.level.max(FormatLevel::Initial.number()));
-            }
+            let level = latest.map(|about| about.level.max(FormatLevel::Initial.number()));
+            health.levels.extend(level.map(|it| (id, it)));
         }
         if let Some(stop) = catalog.pending().stop {
             let entry = health.impaired.entry(stop.node);

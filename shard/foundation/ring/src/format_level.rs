@@ -82,7 +82,8 @@ pub enum FormatLevel {
     /// - History: the catalog stores the retention clock and its samples of revisions.
     /// - Transactions: a group that only contributes small reads stays out of two-phase commit.
     /// - Leases: the end of a lease ignores the copies of a move, and only a serving home reports a lease as missing.
-    ///   Revocations have request IDs.
+    ///   Revocations have request IDs. A listing marks frozen keys.
+    /// - Peers: a link checks its recipient.
     /// - Promotions: a demoted primary stores its standby as a rival. A deposition does not pause rebalancing.
     Release0_6 = 14,
 }
