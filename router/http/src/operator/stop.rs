@@ -92,10 +92,11 @@ async fn reserve(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
     // This node's map can lack the reservation of an overlapping call, and a leader of release 0.5.0 reports no renewals.
     let is_renewal = reserved.change == 0 || current.is_some();
     let (_, reasons) = reasons_not_to_stop(frontend, named).await?;
-    // If one of these operations fails, the reservation expires.
     if reasons.is_empty() && longest != seconds {
+        // If this fails, the reservation lasts longer than requested.
         let _ = reserve_for(seconds).await;
     } else if !reasons.is_empty() && !is_renewal {
+        // If this fails, the reservation expires.
         let _ = operate(Operation::ReleaseStop(reserved.change)).await;
     }
     Ok(verdict(node, &reasons))

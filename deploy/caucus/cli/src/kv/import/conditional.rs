@@ -10,7 +10,7 @@ use crate::request::post;
 const PATH: &str = "/v1/txn";
 
 #[derive(Deserialize)]
-struct Operation {
+struct PutLine {
     put: KeyFields,
 }
 
@@ -36,7 +36,7 @@ pub(super) fn put_unless_written(line: &ImportLine, revision: u64) -> Ask {
 }
 
 fn is_older(line: &ImportLine, revision: u64) -> Value {
-    let operation: Operation = serde_json::from_str(&line.operation).expect("a line is a put");
+    let operation: PutLine = serde_json::from_str(&line.operation).expect("a line is a put");
     let mut compare = json!(operation.put);
     (compare["is"], compare["revision"]) = ("<".into(), revision.into());
     compare
