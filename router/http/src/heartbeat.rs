@@ -1,14 +1,14 @@
 //! Heartbeats for blocking requests: the section "Heartbeats" in `docs/use/http-api.md`.
 //!
 //! HTTP/1.1 has no ping, and proxies drop informational responses. A slow response therefore travels in the body of an
-//! *envelope*, after one newline for each interval of the wait. The body owns the handler, so a disconnect still cancels it.
+//! *envelope*, after one newline for each interval of the wait. Dropping the body cancels the handler, so a disconnect does too.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt as _};
 use futures::stream::{StreamExt as _, TryStreamExt as _, once, unfold};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, ORIGIN};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -47,6 +47,10 @@ pub(super) async fn respond(mut pending: PendingResponse) -> Response<Body> {
 }
 
 fn envelope(pending: PendingResponse) -> Response<Body> {
+    // hyper stops polling a body while the HTTP/2 window is full. The handler needs its own task, or it would then miss its
+    // deadline, keep its admission slot, and stop renewing its queue entry.
+    let (handler, pending) = pending.remote_handle();
+    tokio::spawn(handler);
     let parts = unfold(Some(pending), |pending| async move {
         let mut pending = pending?;
         Some(match timeout(INTERVAL, &mut pending).await {
@@ -77,7 +81,6 @@ fn enclose(response: Response<Body>) -> Body {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt as _;
     use http_body_util::BodyExt as _;
     use tokio::sync::oneshot;
     use tokio::time::sleep;
@@ -107,10 +110,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn dropping_the_envelope_cancels_the_handler() {
-        let (sender, receiver) = oneshot::channel::<Response<Body>>();
+        let (mut sender, receiver) = oneshot::channel::<Response<Body>>();
         let response = respond(receiver.map(Result::unwrap).boxed()).await;
         assert!(!sender.is_closed());
         drop(response);
-        assert!(sender.is_closed());
+        timeout(INTERVAL, sender.closed()).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_handler_runs_while_the_envelope_is_unread() {
+        let (sender, receiver) = oneshot::channel();
+        let handler = async move {
+            sleep(2 * INTERVAL).await;
+            sender.send(()).unwrap();
+            Response::new(Body::empty())
+        };
+        let _unread = respond(handler.boxed()).await;
+        timeout(2 * INTERVAL, receiver).await.unwrap().unwrap();
     }
 }
