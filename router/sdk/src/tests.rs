@@ -182,6 +182,24 @@ async fn only_a_retry_after_an_unknown_outcome_meets_its_own_effect() {
 }
 
 #[tokio::test]
+async fn a_late_request_can_meet_the_effect_of_its_second_copy() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let urls = vec![format!("http://{}", listener.local_addr().unwrap())];
+    let endpoints = Endpoints::new(&urls, Duration::from_secs(12)).unwrap();
+    let node = async {
+        let (mut first, _) = listener.accept().await.unwrap();
+        let (second, _) = listener.accept().await.unwrap();
+        let gone = response(404, r#"{"code":"lease_not_found"}"#);
+        first.write_all(gone.as_bytes()).await.unwrap();
+        (first, second)
+    };
+    let revoke = Ask::new(Method::DELETE, "/v1/leases/1".to_owned()).repeatable();
+    let (sent, sockets) = tokio::join!(endpoints.send(&revoke), timeout(LIMIT, node));
+    assert!(sockets.is_ok());
+    assert!(sent.unwrap_err().may_be_own_effect("lease_not_found"));
+}
+
+#[tokio::test]
 async fn a_batch_avoids_an_isolated_node_and_is_retried() {
     let isolated = NodeStub::start(503, vec![response(200, DONE)]).await;
     let ready = NodeStub::start(200, vec![transient(504, "deadline"), response(200, DONE)]).await;

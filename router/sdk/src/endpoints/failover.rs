@@ -66,7 +66,9 @@ impl Endpoints {
                 HintedAttempt::Answered(outcome) => FailoverAttempt::Ended(outcome),
                 HintedAttempt::Unanswered { is_sent } => {
                     retries.is_unknown |= is_sent;
-                    self.monitored_attempt(index, &request, &mut call).await
+                    let is_unknown = &mut retries.is_unknown;
+                    self.monitored_attempt(index, &request, &mut call, is_unknown)
+                        .await
                 }
             };
             let (rebuilds, failure) = match attempt {
@@ -119,6 +121,7 @@ impl Endpoints {
         index: usize,
         request: &Ask,
         call: &mut BlockingCall,
+        is_unknown: &mut bool,
     ) -> FailoverAttempt {
         let limit = self.timeout.saturating_add(request.wait);
         let timed_out = |limit: Duration, unsent| {
@@ -153,7 +156,7 @@ impl Endpoints {
             biased;
             outcome = exchange => FailoverAttempt::Ended(outcome),
             () = sleep(left) => FailoverAttempt::Abandoned(timed_out(limit, false)),
-            outcome = self.resend(index, request, left), if may_resend => FailoverAttempt::Ended(outcome),
+            outcome = self.resend(index, request, left, is_unknown), if may_resend => FailoverAttempt::Ended(outcome),
             // Any other request has an unknown outcome once it is abandoned, so it gets its full timeout.
             reason = self.liveness.failure(index), if request.is_repeatable() => {
                 FailoverAttempt::Abandoned(self.no_answer(index, reason.to_owned(), false))
@@ -163,17 +166,24 @@ impl Endpoints {
 
     /// Sends a second copy of a late request on a new connection, because no probe can reveal a silent connection to a single
     /// endpoint. The first copy stays open, and may cause the refusal of a write, so a write ends only with a success.
+    /// The second copy may likewise cause the refusal of the first, so `is_unknown` is set while it may have been applied.
     async fn resend(
         &self,
         index: usize,
         request: &Ask,
         limit: Duration,
+        is_unknown: &mut bool,
     ) -> Result<Bytes, EndpointFailure> {
         let delay = RESEND_DELAY_MIN.max(limit / 2);
         sleep(delay).await;
         let mut copy = request.clone();
         copy.avoids_pool = true;
-        match Box::pin(self.exchange(index, &copy, limit.saturating_sub(delay))).await {
+        let was_unknown = std::mem::replace(is_unknown, true);
+        let outcome = Box::pin(self.exchange(index, &copy, limit.saturating_sub(delay))).await;
+        if outcome.as_ref().is_err_and(EndpointFailure::has_no_effect) {
+            *is_unknown = was_unknown;
+        }
+        match outcome {
             Err(failure) if request.method != Method::GET || !failure.is_response() => {
                 pending().await
             }
