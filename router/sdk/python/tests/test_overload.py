@@ -21,7 +21,7 @@ def retry_of(code: str, status: int, timeout: float) -> tuple[float, float]:
     async def sleep(seconds: float) -> None:
         pauses.append(seconds)
 
-    async def attempt(_endpoint: int, request: Request, *_: object) -> None:
+    async def attempt(_endpoint: int, request: Request, *_: object, **__: object) -> None:
         timeouts.append(float(request.headers["Caucus-Timeout"]))
         if len(timeouts) == 1:
             error = from_problem("GET", {"code": code, "status": status, "retryable": True})
