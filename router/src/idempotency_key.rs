@@ -14,8 +14,8 @@ const OPTIONAL_PREFIX: &[u8] = b"caucus-optional-";
 pub struct IdempotencyKey {
     id: u128,
     fingerprint: u64,
-    /// Another fingerprint under which the request may have been executed. Without one, this equals `fingerprint`.
-    alternate: u64,
+    /// Other fingerprints under which the request may have been executed, followed by zeros.
+    alternates: [u64; 2],
     pub(crate) is_optional: bool,
 }
 
@@ -36,7 +36,7 @@ impl IdempotencyKey {
         IdempotencyKey {
             id: id.digest128(),
             fingerprint,
-            alternate: fingerprint,
+            alternates: [0; 2],
             is_optional: name.starts_with(OPTIONAL_PREFIX),
         }
     }
@@ -46,16 +46,19 @@ impl IdempotencyKey {
     #[must_use]
     pub fn with_user(self, user: &str, is_stored: bool) -> IdempotencyKey {
         let own = xxh3_64_with_seed(user.as_bytes(), self.fingerprint).max(1);
-        match is_stored {
-            true => IdempotencyKey {
-                fingerprint: own,
-                ..self
-            },
-            false => IdempotencyKey {
-                alternate: own,
-                ..self
-            },
+        self.with_fingerprint(own, is_stored)
+    }
+
+    /// Adds another fingerprint of the same request, which a group stores if `is_stored` is set. A retry matches each of
+    /// the key's fingerprints, of which there can be three.
+    #[must_use]
+    pub fn with_fingerprint(mut self, mut added: u64, is_stored: bool) -> IdempotencyKey {
+        debug_assert_eq!(self.alternates[1], 0, "the key has three fingerprints");
+        if is_stored {
+            std::mem::swap(&mut self.fingerprint, &mut added);
         }
+        self.alternates = [added, self.alternates[0]];
+        self
     }
 
     /// Applies the prefix of the client's `name` to a key that was created from its digest.
@@ -67,15 +70,16 @@ impl IdempotencyKey {
 
     /// Whether a stored fingerprint belongs to this request.
     pub fn matches(&self, fingerprint: u64) -> bool {
-        fingerprint == self.fingerprint || fingerprint == self.alternate
+        fingerprint == self.fingerprint
+            || fingerprint != 0 && self.alternates.contains(&fingerprint)
     }
 
-    /// Returns the key for another attempt, if the group may have stored the alternate fingerprint.
+    /// Returns the key for another attempt, if the group may have stored an alternate fingerprint.
     pub(crate) fn after(name: Option<Self>, error: Error) -> Result<IdempotencyKey, Error> {
-        let name = name
-            .filter(|name| error.reason == Reason::NameTaken && name.alternate != name.fingerprint);
+        let name = name.filter(|name| error.reason == Reason::NameTaken && name.alternates[0] != 0);
         name.map(|name| IdempotencyKey {
-            fingerprint: name.alternate,
+            fingerprint: name.alternates[0],
+            alternates: [name.alternates[1], 0],
             ..name
         })
         .ok_or(error)
@@ -92,10 +96,14 @@ impl IdempotencyKey {
     /// Returns the key of one step of a request. Step 0 occupies the request's own id with another fingerprint, so that
     /// the group then refuses to execute the request as a whole.
     pub(crate) fn step(&self, step: u8) -> IdempotencyKey {
+        let next = |fingerprint: u64| match fingerprint {
+            0 => 0,
+            _ => fingerprint.wrapping_add(1).max(1),
+        };
         IdempotencyKey {
             id: self.id ^ u128::from(step),
-            fingerprint: self.fingerprint.wrapping_add(1).max(1),
-            alternate: self.alternate.wrapping_add(1).max(1),
+            fingerprint: next(self.fingerprint),
+            alternates: self.alternates.map(next),
             is_optional: false,
         }
     }
@@ -140,5 +148,20 @@ mod tests {
             (other.id, false)
         );
         assert_ne!(first.id, name(&[b"PUT/", b"a"], &[b"body"]).id);
+    }
+
+    #[test]
+    fn a_mismatch_tries_each_fingerprint_once() {
+        let mismatch = || Error {
+            reason: Reason::NameTaken,
+            outcome: crate::Outcome::NotApplied,
+        };
+        let first = IdempotencyKey::new(&[], b"n", &[]);
+        let key = first.with_fingerprint(7, false).with_fingerprint(8, true);
+        let next = |key: &IdempotencyKey| IdempotencyKey::after(Some(*key), mismatch()).ok();
+        let tried = Vec::from_iter(std::iter::successors(Some(key), next).map(|it| it.fingerprint));
+        assert_eq!(tried, [8, first.fingerprint, 7]);
+        assert!(tried.iter().all(|it| key.matches(*it)));
+        assert!(!first.matches(0) && next(&first.step(1)).is_none());
     }
 }

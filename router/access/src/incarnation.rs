@@ -34,13 +34,39 @@ impl Frontend {
         name: &[u8],
         content: &[&[u8]],
     ) -> IdempotencyKey {
+        self.user_key(scope, name, content, || {
+            self.supports(FormatLevel::Release0_5)
+        })
+    }
+
+    /// Like [`idempotency_key`](Self::idempotency_key), for a request whose content is `legacy` below format level 14. A
+    /// retry matches both fingerprints at every level, because nodes learn of a new level at different times, and a standby
+    /// has its own level.
+    pub fn idempotency_key_with_legacy(
+        &self,
+        scope: &[&[u8]],
+        name: &[u8],
+        content: &[&[u8]],
+        legacy: &[&[u8]],
+    ) -> IdempotencyKey {
+        let current = self.user_key(scope, name, content, || true).fingerprint();
+        let key = self.idempotency_key(scope, name, legacy);
+        key.with_fingerprint(current, self.supports(FormatLevel::Release0_6))
+    }
+
+    fn user_key(
+        &self,
+        scope: &[&[u8]],
+        name: &[u8],
+        content: &[&[u8]],
+        stores_user: impl FnOnce() -> bool,
+    ) -> IdempotencyKey {
         let Some(user) = self.user_name() else {
             return IdempotencyKey::new(scope, name, content);
         };
         if self.incarnation_of(user) == Some(0) {
             // A retry must find the request that the user sent before the upgrade, so the id stays the same.
-            let is_stored = self.supports(FormatLevel::Release0_5);
-            return IdempotencyKey::new(scope, name, content).with_user(user, is_stored);
+            return IdempotencyKey::new(scope, name, content).with_user(user, stores_user());
         }
         IdempotencyKey::new(&[], self.digest_with_user(scope, name).as_ref(), content)
             .with_prefix_of(name)

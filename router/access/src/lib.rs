@@ -36,11 +36,12 @@ mod frontend;
 mod guard;
 mod holds;
 mod incarnation;
-pub mod json;
+mod json;
 mod latched;
 mod leases;
 mod limits;
 mod metrics;
+mod observation;
 mod paging;
 mod passwords;
 mod principal;
@@ -49,9 +50,12 @@ mod quotas;
 mod recovery;
 mod restore;
 mod role_filter;
+mod routes;
 mod sasl;
 mod seal;
+mod split_points;
 mod standby;
+mod stops;
 mod tokens;
 mod watches;
 
@@ -86,15 +90,20 @@ pub use self::leases::is_index_key;
 pub use self::limits::{LeaseSlot, StepCharge, Upkeep, UserCounters, WatchPermit};
 pub(crate) use self::limits::{StepDemand, UsageTracker};
 pub use self::metrics::describe as describe_metrics;
+pub use self::observation::{ObservedCluster, REPORT_TIMEOUT};
 pub(crate) use self::passwords::Passwords;
 pub use self::passwords::is_verifiable;
 pub(crate) use self::principal::{CallerIdentity, Principal};
 pub use self::progress::{PendingProgress, ProgressTimer};
 pub use self::quotas::QuotaObserver;
-pub use self::restore::RestoredMetadata;
+pub use self::restore::{
+    EntryGuard, EntryWriter, RESTORED_REVISION_MAX, RestoreError, RestoredMetadata,
+};
 pub use self::role_filter::{ReadScope, RoleFilter};
 pub use self::sasl::{SASL_REALM, SaslSignIn, sasl_digest};
 pub use self::seal::RequestSeal;
+pub use self::split_points::SplitPointsError;
+pub use self::stops::StopError;
 pub use self::watches::Watches;
 
 impl Frontend {

@@ -1,5 +1,5 @@
-//! The parts of a restore that need more than ordinary writes: the cluster metadata, lease owners, and an exemption from
-//! quotas.
+//! Restores. This file writes the cluster metadata and the lease owners; `target` prepares the destination, and `entries`
+//! writes the keys.
 //!
 //! ```text
 //!  routing rules ─▶ splits ─▶ quotas, sequence offset ─▶ roles ─▶ users ─▶ enable authentication
@@ -8,8 +8,14 @@
 //! A restore only adds what the cluster lacks. It therefore never changes the caller's own credentials, and a repeated
 //! request continues where an interrupted one stopped.
 
+mod attributes;
+mod entries;
+mod error;
+mod guard;
 mod record;
 mod splits;
+mod target;
+mod trees;
 
 use std::mem::take;
 use std::sync::Arc;
@@ -29,7 +35,11 @@ use caucus_router::{Completion, Error, LeaseError, Listing, Outcome};
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 
+pub use self::entries::EntryWriter;
+pub use self::error::RestoreError;
+pub use self::guard::EntryGuard;
 use self::splits::SplitPlan;
+pub use self::target::RESTORED_REVISION_MAX;
 use crate::accounts::new_secret;
 use crate::alarms::StoreEffect;
 use crate::passwords::is_verifiable;
@@ -228,7 +238,7 @@ impl Frontend {
 
     /// Authorizes and audits one request of a full restore. The returned handle is exempt from quotas, because the
     /// backup may exceed a quota that was lowered later.
-    pub async fn for_full_restore(&self, deadline: Instant) -> Result<Frontend, Error> {
+    async fn for_full_restore(&self, deadline: Instant) -> Result<Frontend, Error> {
         self.allow_full_restore(deadline).await?;
         let draft = self.draft("restore", || serde_json::Value::Null);
         self.record_admitted(draft, deadline).await?;
@@ -237,7 +247,7 @@ impl Frontend {
     }
 
     /// Grants a lease of a backup to its original owner. An equal lease counts as granted, so a retry succeeds.
-    pub async fn restore_lease(&self, lease: &Lease, deadline: Instant) -> Result<(), LeaseError> {
+    async fn restore_lease(&self, lease: &Lease, deadline: Instant) -> Result<(), LeaseError> {
         self.allow_full_restore(deadline).await?;
         self.check_effect(|| StoreEffect::Adds)?;
         let owner = Some(lease.owner.as_str()).filter(|owner| !owner.is_empty());

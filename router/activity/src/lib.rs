@@ -18,7 +18,7 @@ pub mod users;
 mod wire;
 
 pub use node::{Activity, ActivitySettings, ActivitySources, MissingReason};
-pub use queries::Collected;
+pub use queries::{Collected, HOT_KEYS_MAX};
 pub use slow::describe as describe_metrics;
 
 /// A client protocol.

@@ -1,5 +1,7 @@
 //! Queries that collect data from several nodes concurrently.
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use caucus_api::placement::KeyLoad;
@@ -17,13 +19,42 @@ use crate::{Activity, MissingReason, lock};
 /// The time after which a query continues without a node.
 pub(crate) const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The maximum number of hot keys that one node reports.
+pub const HOT_KEYS_MAX: usize = 1000;
+
 /// The result of a query, which may be partial.
 #[derive(Debug)]
 pub struct Collected<T> {
-    /// The data of each node that responded.
+    /// The data of the nodes that responded. In a ranking, a node has one entry for each of its items.
     pub nodes: Vec<(NodeId, T)>,
     /// The other nodes.
     pub missing: Vec<(NodeId, MissingReason)>,
+}
+
+impl<T> Collected<Vec<T>> {
+    fn flatten(self) -> Collected<T> {
+        let with_node =
+            |(node, items): (NodeId, Vec<T>)| items.into_iter().map(move |it| (node, it));
+        Collected {
+            nodes: self.nodes.into_iter().flat_map(with_node).collect(),
+            missing: self.missing,
+        }
+    }
+}
+
+impl Collected<KeyLoad> {
+    /// Returns the directories of the keys with their request rates, busiest first.
+    pub fn directories(&self) -> Vec<(&[u8], f32)> {
+        let mut directories = BTreeMap::<&[u8], f32>::new();
+        for (_, load) in &self.nodes {
+            let end = load.key.iter().rposition(|byte| *byte == b'/');
+            let directory = &load.key[..end.map_or(0, |end| end + 1)];
+            *directories.entry(directory).or_default() += load.requests;
+        }
+        let mut directories = Vec::from_iter(directories);
+        directories.sort_by(|(_, one), (_, other)| other.total_cmp(one));
+        directories
+    }
 }
 
 impl Activity {
@@ -39,24 +70,36 @@ impl Activity {
         .await
     }
 
-    /// Collects up to `limit` of the busiest keys from each node.
-    pub async fn hot_keys(&self, nodes: &[NodeId], limit: u32) -> Collected<Vec<KeyLoad>> {
+    /// Returns up to `limit` of the busiest keys of nodes, busiest first.
+    pub async fn hot_keys(&self, nodes: &[NodeId], limit: usize) -> Collected<KeyLoad> {
         let request = |_| ActivityRequest {
-            hot_keys: limit,
+            hot_keys: limit.min(HOT_KEYS_MAX) as u32,
             ..ActivityRequest::default()
         };
-        self.collect(nodes, request, |response| response.hot_keys)
-            .await
+        let collected = self.collect(nodes, request, |response| response.hot_keys);
+        let mut keys = collected.await.flatten();
+        keys.nodes.sort_by(|(_, one), (_, other)| {
+            let by_requests = other.requests.total_cmp(&one.requests);
+            by_requests.then_with(|| one.key.cmp(&other.key))
+        });
+        // Two nodes report the same key just after a leader change. The higher rate covers more of its interval.
+        let mut seen = BTreeSet::new();
+        keys.nodes.retain(|(_, load)| seen.insert(load.key.clone()));
+        keys.nodes.truncate(limit);
+        keys
     }
 
-    /// Collects up to `limit` of the newest slow requests from each node.
-    pub async fn slow_requests(&self, nodes: &[NodeId], limit: u32) -> Collected<Vec<SlowRequest>> {
+    /// Returns up to `limit` of the slow requests of nodes, newest first.
+    pub async fn slow_requests(&self, nodes: &[NodeId], limit: u32) -> Collected<SlowRequest> {
         let request = |_| ActivityRequest {
             slow_requests: limit,
             ..ActivityRequest::default()
         };
-        self.collect(nodes, request, |response| response.slow_requests)
-            .await
+        let collected = self.collect(nodes, request, |response| response.slow_requests);
+        let mut requests = collected.await.flatten();
+        requests.nodes.sort_by_key(|(_, it)| Reverse(it.time_ms));
+        requests.nodes.truncate(limit as usize);
+        requests
     }
 
     /// Returns up to `limit` of the busiest users of nodes, or `only` one user, and the nodes whose usage is missing.

@@ -12,6 +12,8 @@ use crate::ClientProtocol;
 
 /// The interval between samples.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// The time that nodes have to take the sample at the end of a step.
+const SAMPLE_DELAY_MS: u64 = 250;
 /// The length of the history, in seconds.
 pub const WINDOW_S_MAX: usize = 3600;
 /// The shortest step of a history, in seconds.
@@ -95,6 +97,24 @@ pub struct HistorySteps {
     /// The number of steps.
     #[prost(uint32, tag = "3")]
     pub count: u32,
+}
+
+impl HistorySteps {
+    /// Returns the steps of a window with their end times. Steps end at multiples of their length, so a repeated query returns
+    /// the same points.
+    pub fn of_window(now_ms: u64, window_s: u64, step_s: u64) -> (HistorySteps, Vec<u64>) {
+        let (step_ms, count) = (step_s * 1000, window_s.div_ceil(step_s));
+        let end_ms = now_ms.saturating_sub(SAMPLE_DELAY_MS) / step_ms * step_ms;
+        let times = (0..count)
+            .rev()
+            .map(|back| end_ms.saturating_sub(back * step_ms));
+        let steps = HistorySteps {
+            age_ms: (now_ms - end_ms) as u32,
+            step_ms: step_ms as u32,
+            count: count as u32,
+        };
+        (steps, times.collect())
+    }
 }
 
 /// The increase of a node's counters between two samples.

@@ -5,11 +5,14 @@ use std::time::Duration;
 use caucus_api::backup::SavedLineage;
 use caucus_api::placement::Abort;
 use caucus_api::placement::operate::Operation;
+use caucus_api::standby::cluster_of;
 use prost::Message as _;
 
 use crate::error::{FollowResult, refused};
 use crate::lineage::Succession;
-use crate::{FollowError, FollowState, Follower, Phase, SourceOptions, SourceStanding, Ticket};
+use crate::{
+    FollowError, FollowState, Follower, Phase, SourceKind, SourceOptions, SourceStanding, Ticket,
+};
 
 /// The time for which a request waits for the driver.
 const DRIVER_WAIT: Duration = Duration::from_secs(8);
@@ -49,11 +52,45 @@ impl Follower {
         joined.await.map(drop)
     }
 
-    /// Whether a ticket's lineage shares a fork with this cluster's, as of this call.
-    pub async fn is_relative(&self, ticket: &Ticket) -> Result<bool, FollowError> {
-        let state = self.current_state().await?;
-        let own = self.lineage(&state);
-        Ok(ticket.branches(own.as_ref()).is_some())
+    /// Whether a ticket names this cluster as its source, in any generation or by its short ID.
+    fn is_source(&self, ticket: &Ticket) -> bool {
+        self.router.map().is_some_and(|map| {
+            let (own_id, named) = (map.cluster_id().to_string(), cluster_of(&ticket.source_id));
+            named == own_id || own_id.get(..16) == Some(named)
+        })
+    }
+
+    /// Validates a request to [reinstate](Self::reinstate) this cluster. The check ignores the generation: a group recovery
+    /// during the promotion must not leave this cluster demoted.
+    pub fn check_reinstatement(&self, ticket: &Ticket) -> Result<(), FollowError> {
+        match self.is_source(ticket) {
+            true => Ok(()),
+            false => refused(
+                "the source's addresses serve another cluster, and the primary may still be demoted",
+            ),
+        }
+    }
+
+    /// Validates a [hand-over](Self::hand_over), and returns whether it affects this cluster. It does not affect an unrelated
+    /// cluster that has replaced the former primary at its addresses.
+    pub async fn check_hand_over(
+        &self,
+        ticket: &Ticket,
+        successor: &SourceOptions,
+    ) -> Result<bool, FollowError> {
+        if !self.is_source(ticket) {
+            let state = self.current_state().await;
+            let state = state.map_err(|error| FollowError::Unavailable(error.to_string()))?;
+            if ticket.branches(self.lineage(&state).as_ref()).is_none() {
+                return Ok(false);
+            }
+        }
+        let is_reachable =
+            successor.kind() == SourceKind::Caucus && !successor.endpoints.is_empty();
+        if ticket.diverged_at == 0 && !is_reachable {
+            return refused("a planned hand-over requires the new primary's addresses");
+        }
+        Ok(true)
     }
 
     /// Stops all writes for a standby's promotion, and returns the last revision. From format level 14, a forced

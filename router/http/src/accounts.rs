@@ -12,104 +12,23 @@ use caucus_accounts::{
     ROOT, Role, User, UserLimits, UserSpec,
 };
 use caucus_client::AuthSnapshot;
-use http::header::{CACHE_CONTROL, SET_COOKIE};
-use http::{HeaderValue, StatusCode};
-use serde_json::{Value, json};
+use caucus_http_types::accounts::{
+    self as shown, Auth, AuthSession, AuthToken, Duty, Privilege, RequestedDuty,
+    RequestedPrivilege, RoleLimits, RoleSet, Roles, SignIn, Switch, UserSet, Users,
+};
+use http::header::SET_COOKIE;
+use http::{HeaderMap, HeaderValue, StatusCode};
 
 pub(super) use self::described::operations;
-use self::permission::Permitted;
 use super::call::{HttpCall, require};
 use super::problem::{Code, Problem, invalid};
-use super::reply::{self, Answer};
+use super::reply::{self, Answer, Reply};
 use super::{body, condition};
 
 /// The lifetime of the session cookie, in seconds.
 const SESSION_S: u64 = 12 * 3600;
 
-/// A user name and a password.
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct SignIn {
-    user: String,
-    password: String,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct Switch {
-    /// Whether authentication is enabled.
-    enabled: bool,
-}
-
-/// The desired state of a user. Omitted fields keep their values.
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "UserSet")]
-struct WantedUser {
-    /// The password. A user without a password authenticates with a client certificate.
-    password: Option<String>,
-    /// Whether ZooKeeper clients may use `password` with SASL. A new password without this field disables SASL for the user.
-    sasl: Option<bool>,
-    /// The complete list of the user's roles.
-    roles: Option<Vec<String>>,
-}
-
-/// The desired state of a role.
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "RoleSet")]
-struct WantedRole {
-    #[serde(default)]
-    permissions: Vec<Permitted>,
-    #[serde(default)]
-    duty: WantedDuty,
-    limits: Option<WantedLimits>,
-    /// All privileges of the role. If the field is omitted, an existing role keeps its privileges and a new role has none.
-    privileges: Option<Vec<Privilege>>,
-}
-
-/// A cluster-wide operation that a role may perform.
-#[derive(PartialEq, serde::Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "lowercase")]
-#[schemars(inline)]
-enum Privilege {
-    Compact,
-}
-
-/// Per-node limits for each user with this role. 0 means unlimited, and so does an omitted field, unless noted.
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(inline)]
-struct WantedLimits {
-    /// The maximum number of requests per second.
-    requests_per_s: Option<u32>,
-    /// The maximum number of open watches.
-    watches: Option<u32>,
-    /// The maximum number of live leases.
-    leases: Option<u32>,
-    /// The maximum number of bytes written and returned per second. If omitted, the limit is kept.
-    bytes_per_s: Option<u64>,
-    /// The maximum number of bytes scanned per second. If omitted, the limit is kept.
-    scanned_bytes_per_s: Option<u64>,
-    /// The maximum number of concurrent expensive requests, such as listings. If omitted, the limit is kept.
-    expensive_requests: Option<u32>,
-    /// The maximum number of open connections. If omitted, the limit is kept.
-    connections: Option<u32>,
-}
-
-/// The role's level of cluster privileges. Each level includes the previous ones.
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "lowercase")]
-#[schemars(inline)]
-enum WantedDuty {
-    #[default]
-    None,
-    Status,
-    Rebalance,
-    Admin,
-}
-
-async fn set_auth(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn set_auth(call: HttpCall<'_>) -> Result<Reply<Auth>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     require(frontend, ClusterPrivilege::Admin, deadline).await?;
     let Switch { enabled } = body::parse(&call.payload.read().await?)?;
@@ -125,41 +44,49 @@ async fn set_auth(call: HttpCall<'_>) -> Result<Answer, Problem> {
     state(call).await
 }
 
-async fn sign_in(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn sign_in(call: HttpCall<'_>) -> Result<Reply<AuthToken>, Problem> {
     let (token, expires) = token(call).await?;
-    Ok(json_of(&json!({ "token": token, "expires": expires })))
+    Ok(Reply::uncached(&AuthToken { expires, token }))
 }
 
-async fn open_session(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn open_session(call: HttpCall<'_>) -> Result<Reply<AuthSession>, Problem> {
     let is_encrypted = call.parts.extensions.get::<Encrypted>().is_some();
     let (token, expires) = token(call).await?;
     let cookie = cookie(&token, SESSION_S, is_encrypted);
-    with_cookie(json_of(&json!({ "expires": expires })), &cookie)
+    let mut reply = Reply::uncached(&AuthSession { expires });
+    set_cookie(reply.headers_mut(), &cookie)?;
+    Ok(reply)
 }
 
 async fn close_session(_: HttpCall<'_>) -> Result<Answer, Problem> {
-    with_cookie(reply::empty(StatusCode::NO_CONTENT), &cookie("", 0, false))
+    let mut answer = reply::empty(StatusCode::NO_CONTENT);
+    set_cookie(answer.headers_mut(), &cookie("", 0, false))?;
+    Ok(answer)
 }
 
-async fn list_users(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn list_users(call: HttpCall<'_>) -> Result<Reply<Users>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let known = frontend.accounts(AccountSelector::All, deadline).await?;
     let accounts = known.accounts();
     let users = accounts.users().into_iter();
     let users = users.filter_map(|name| Some(user(name, accounts.user(name)?)));
-    Ok(json_of(&json!({ "users": users.collect::<Vec<Value>>() })))
+    Ok(Reply::uncached(&Users {
+        users: users.collect(),
+    }))
 }
 
-async fn list_roles(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn list_roles(call: HttpCall<'_>) -> Result<Reply<Roles>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let known = frontend.accounts(AccountSelector::All, deadline).await?;
     let accounts = known.accounts();
     let roles = accounts.roles().into_iter();
     let roles = roles.filter_map(|name| Some(role(name, accounts.role(name)?)));
-    Ok(json_of(&json!({ "roles": roles.collect::<Vec<Value>>() })))
+    Ok(Reply::uncached(&Roles {
+        roles: roles.collect(),
+    }))
 }
 
-async fn state(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn state(call: HttpCall<'_>) -> Result<Reply<Auth>, Problem> {
     let frontend = call.frontend;
     let known = frontend.enforced_accounts(call.deadline).await?;
     // A token keeps its signature after its user is deleted or changes the password.
@@ -171,21 +98,14 @@ async fn state(call: HttpCall<'_>) -> Result<Answer, Problem> {
             .as_ref()
             .is_some_and(|effective| effective.has(duty))
     });
-    let mut state = json!({
-        "enabled": known.accounts().is_on(),
-        "version": known.accounts().version(),
-        "duty": word_of(duty),
-    });
-    if let Some(name) = name {
-        state["user"] = name.into();
-    }
-    if let Some(effective) = &effective {
-        state["unlimited_watches"] = (effective.limits().watches == 0).into();
-    }
-    if frontend.check_primary().is_err() {
-        state["read_only"] = true.into();
-    }
-    Ok(json_of(&state))
+    Ok(Reply::uncached(&Auth {
+        duty: shown_duty(duty),
+        enabled: known.accounts().is_on(),
+        read_only: frontend.check_primary().is_err(),
+        unlimited_watches: effective.map(|it| it.limits().watches == 0),
+        user: name.map(str::to_owned),
+        version: known.accounts().version(),
+    }))
 }
 
 async fn token(call: HttpCall<'_>) -> Result<(String, u64), Problem> {
@@ -199,14 +119,14 @@ async fn token(call: HttpCall<'_>) -> Result<(String, u64), Problem> {
 #[derive(Clone, Copy)]
 pub(super) struct Encrypted;
 
-fn with_cookie(mut answer: Answer, cookie: &str) -> Result<Answer, Problem> {
+fn set_cookie(headers: &mut HeaderMap, cookie: &str) -> Result<(), Problem> {
     let cookie = HeaderValue::from_str(cookie);
     let cookie = cookie.map_err(|_| invalid("the token is not a valid header value"))?;
-    answer.headers_mut().insert(SET_COOKIE, cookie);
-    Ok(answer)
+    headers.insert(SET_COOKIE, cookie);
+    Ok(())
 }
 
-async fn get_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+async fn get_user(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::User>, Problem> {
     let known = call
         .frontend
         .accounts(AccountSelector::User(name), call.deadline)
@@ -214,9 +134,9 @@ async fn get_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
     shown_user(&known, name)
 }
 
-async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::User>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
-    let wanted: WantedUser = body::parse(&call.payload.read().await?)?;
+    let wanted: UserSet = body::parse(&call.payload.read().await?)?;
     let known = frontend.accounts(AccountSelector::All, deadline).await?;
     let sasl_digest = match (wanted.sasl, &wanted.password) {
         (Some(true), Some(password)) => sasl_digest(name, password),
@@ -260,7 +180,7 @@ async fn delete_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> 
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
-async fn get_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+async fn get_role(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::Role>, Problem> {
     let known = call
         .frontend
         .accounts(AccountSelector::Role(name), call.deadline)
@@ -268,9 +188,9 @@ async fn get_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
     shown_role(&known, name)
 }
 
-async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::Role>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
-    let wanted: WantedRole = body::parse(&call.payload.read().await?)?;
+    let wanted: RoleSet = body::parse(&call.payload.read().await?)?;
     let mut options = ChangeOptions::default();
     if condition::of_write(&call.parts.headers)?.is_some() {
         let known = frontend.accounts(AccountSelector::All, deadline).await?;
@@ -278,12 +198,12 @@ async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
         // The role `root` exists even without a record.
         options.must_exist = must_exist.filter(|_| name != ROOT);
     }
-    let permissions = wanted.permissions.into_iter().map(Permitted::permission);
+    let permissions = wanted.permissions.into_iter().map(permission::requested);
     let duty = match wanted.duty {
-        WantedDuty::None => ClusterPrivilege::None,
-        WantedDuty::Status => ClusterPrivilege::Status,
-        WantedDuty::Rebalance => ClusterPrivilege::Rebalance,
-        WantedDuty::Admin => ClusterPrivilege::Admin,
+        RequestedDuty::None => ClusterPrivilege::None,
+        RequestedDuty::Status => ClusterPrivilege::Status,
+        RequestedDuty::Rebalance => ClusterPrivilege::Rebalance,
+        RequestedDuty::Admin => ClusterPrivilege::Admin,
     };
     let limits = wanted.limits.unwrap_or_default();
     // A client of an earlier release omits these limits when it rewrites a role.
@@ -308,7 +228,7 @@ async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
         }),
         compact: wanted
             .privileges
-            .map(|all| all.contains(&Privilege::Compact)),
+            .map(|all| all.contains(&RequestedPrivilege::Compact)),
     };
     if role.compacts() != role.writes() && !frontend.records_privileges() {
         require(frontend, ClusterPrivilege::Admin, deadline).await?;
@@ -389,18 +309,18 @@ pub(super) fn refused(unchanged: AccountChangeError) -> Problem {
     Problem::new(code, refusal.to_string())
 }
 
-fn shown_user(known: &AuthSnapshot, name: &str) -> Result<Answer, Problem> {
+fn shown_user(known: &AuthSnapshot, name: &str) -> Result<Reply<shown::User>, Problem> {
     let found = known.accounts().user(name);
     let found =
         found.ok_or_else(|| refused(AccountChangeError::Refused(AccountRefusal::NoUser)))?;
-    Ok(json_of(&user(name, found)))
+    Ok(Reply::uncached(&user(name, found)))
 }
 
-fn shown_role(known: &AuthSnapshot, name: &str) -> Result<Answer, Problem> {
+fn shown_role(known: &AuthSnapshot, name: &str) -> Result<Reply<shown::Role>, Problem> {
     let found = role_of(known.accounts(), name);
     let found =
         found.ok_or_else(|| refused(AccountChangeError::Refused(AccountRefusal::NoRole)))?;
-    Ok(json_of(&role(name, &found)))
+    Ok(Reply::uncached(&role(name, &found)))
 }
 
 /// Looks up a role. The `root` role exists even without a record.
@@ -409,16 +329,16 @@ fn role_of(accounts: &Accounts, name: &str) -> Option<Role> {
     accounts.role(name).cloned().or_else(bare)
 }
 
-fn user(name: &str, user: &User) -> Value {
-    json!({
-        "name": name,
-        "has_password": !user.password.is_empty(),
-        "roles": user.roles,
-        "sasl": !user.sasl_digest.is_empty(),
-    })
+fn user(name: &str, user: &User) -> shown::User {
+    shown::User {
+        has_password: !user.password.is_empty(),
+        name: name.to_owned(),
+        roles: user.roles.clone(),
+        sasl: Some(!user.sasl_digest.is_empty()),
+    }
 }
 
-fn role(name: &str, role: &Role) -> Value {
+fn role(name: &str, role: &Role) -> shown::Role {
     let duty = if name == ROOT {
         ClusterPrivilege::Admin
     } else {
@@ -428,23 +348,24 @@ fn role(name: &str, role: &Role) -> Value {
         ROOT => vec![permission::all()],
         _ => role.permissions.iter().map(permission::shown).collect(),
     };
-    let mut shown = json!({ "name": name, "permissions": permissions, "duty": word_of(duty) });
     let compacts = role.compacts() || duty == ClusterPrivilege::Admin;
-    shown["privileges"] = Vec::from_iter(compacts.then_some("compact")).into();
     let limits = role.limits.unwrap_or_default();
-    let limits = [
-        ("requests_per_s", u64::from(limits.requests)),
-        ("watches", limits.watches.into()),
-        ("leases", limits.leases.into()),
-        ("bytes_per_s", limits.bytes_per_s),
-        ("scanned_bytes_per_s", limits.scanned_bytes_per_s),
-        ("expensive_requests", limits.expensive_requests.into()),
-        ("connections", limits.connections.into()),
-    ];
-    for (word, most) in limits.into_iter().filter(|(_, most)| *most > 0) {
-        shown["limits"][word] = most.into();
+    let limit = |most: u64| (most > 0).then_some(most);
+    shown::Role {
+        duty: shown_duty(duty),
+        limits: RoleLimits {
+            bytes_per_s: limit(limits.bytes_per_s),
+            connections: limit(limits.connections.into()),
+            expensive_requests: limit(limits.expensive_requests.into()),
+            leases: limit(limits.leases.into()),
+            requests_per_s: limit(limits.requests.into()),
+            scanned_bytes_per_s: limit(limits.scanned_bytes_per_s),
+            watches: limit(limits.watches.into()),
+        },
+        name: name.to_owned(),
+        permissions,
+        privileges: Vec::from_iter(compacts.then_some(Privilege::Compact)),
     }
-    shown
 }
 
 fn highest_privilege(has: impl Fn(ClusterPrivilege) -> bool) -> ClusterPrivilege {
@@ -457,19 +378,11 @@ fn highest_privilege(has: impl Fn(ClusterPrivilege) -> bool) -> ClusterPrivilege
     highest.unwrap_or(ClusterPrivilege::None)
 }
 
-fn word_of(duty: ClusterPrivilege) -> &'static str {
+fn shown_duty(duty: ClusterPrivilege) -> Duty {
     match duty {
-        ClusterPrivilege::None => "none",
-        ClusterPrivilege::Status => "status",
-        ClusterPrivilege::Rebalance => "rebalance",
-        ClusterPrivilege::Admin => "admin",
+        ClusterPrivilege::None => Duty::None,
+        ClusterPrivilege::Status => Duty::Status,
+        ClusterPrivilege::Rebalance => Duty::Rebalance,
+        ClusterPrivilege::Admin => Duty::Admin,
     }
-}
-
-/// Returns a JSON response that must not be cached, because it is specific to the caller.
-pub(crate) fn json_of(body: &Value) -> Answer {
-    let mut answer = reply::value(StatusCode::OK, body);
-    let headers = answer.headers_mut();
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    answer
 }

@@ -7,21 +7,27 @@ use http::{HeaderName, Method, Response, StatusCode};
 
 use crate::params::declared_timeout;
 use crate::problem::Problem;
+use crate::query::Query;
 use crate::route::{AUTH, Route};
 use crate::services::{Service, TrafficClass};
 
 static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
-pub(crate) fn classify(route: &Route, parts: &Parts, options: &RouterOptions) -> AdmissionClass {
+pub(crate) fn classify(
+    route: &Route,
+    parts: &Parts,
+    query: &Query,
+    options: &RouterOptions,
+) -> AdmissionClass {
     if route.service == Service::Recipe && is_liveness(parts) {
         return AdmissionClass::Priority;
     }
-    if route.is_long(parts) || route.name == AUTH || route.service == Service::Unknown {
+    if route.is_long(parts, query) || route.name == AUTH || route.service == Service::Unknown {
         return AdmissionClass::Blocking;
     }
     match route.traffic {
         TrafficClass::Timed | TrafficClass::Blocking => {
-            let declared = declared_timeout(parts, options).map(AdmissionTimeout::Declared);
+            let declared = declared_timeout(query, parts, options).map(AdmissionTimeout::Declared);
             AdmissionClass::Ordinary(declared.or(Some(AdmissionTimeout::Assumed(options.timeout))))
         }
         TrafficClass::Uncounted => AdmissionClass::Priority,
@@ -86,6 +92,7 @@ mod tests {
             ("POST /v1/txn?timeout=never", assumed),
             ("POST /v1/leases", assumed),
             ("GET /v1/config/app/db?timeout=2", declared),
+            ("GET /v1/config/app/db?watch=false", assumed),
             ("GET /v1/services/web", assumed),
             ("PUT /v1/members/nodes/watch", assumed),
             ("POST /v1/topics/jobs/messages", assumed),
@@ -102,8 +109,10 @@ mod tests {
             ("GET /readyz", Priority),
         ] {
             let parts = request(line);
-            let route = RoutingTable::get().route(&parts, |_| None);
-            assert_eq!(classify(route, &parts, &options), class, "{line}");
+            let mut query = Query::parse(&parts.uri);
+            let route = RoutingTable::get().route(&parts, &query, |_| None);
+            route.disable_flags(&parts.method, &mut query);
+            assert_eq!(classify(route, &parts, &query, &options), class, "{line}");
         }
     }
 
@@ -113,7 +122,7 @@ mod tests {
         parts
             .extensions
             .insert(AdmissionWait(Duration::from_secs(1)));
-        let left = declared_timeout(&parts, &RouterOptions::default());
+        let left = declared_timeout(&Query::parse(&parts.uri), &parts, &RouterOptions::default());
         assert_eq!(left, Some(Duration::from_secs(2)));
     }
 }

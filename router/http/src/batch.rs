@@ -1,6 +1,5 @@
 //! `POST /v1/batch`: many independent operations in one request, each with its own result.
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -9,93 +8,27 @@ use std::vec;
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::limits::BATCH_OPERATIONS_MAX;
+use caucus_http_types::Text;
+use caucus_http_types::batch::{Batch, BatchDone, BatchOperation, BatchPut};
 use caucus_ring::Revision;
 use caucus_router::{Error, HistoryPin, Op, OpAnswer};
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use http::StatusCode;
-use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::call::{HttpCall, TIMEOUT};
 use super::handler::Handled;
 use super::json::{self, ObjectWriter};
-use super::openapi::{self, Operation, fields};
+use super::openapi::{self, Operation};
 use super::problem::{Code, Problem};
-use super::value::{self, given};
-use super::{body, condition, key, kv, reply};
+use super::{body, condition, key, kv, reply, value};
 
 /// The size at which a chunk of the response ends. A response of one chunk has a `Content-Length`.
 const CHUNK_BYTES: usize = 4 << 20;
 /// The reads of a batch divide this size equally. A value above its share is fetched when the response reaches it.
 const VALUES_BYTES_MAX: usize = 32 << 20;
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "Batch")]
-struct BatchBody<'a> {
-    #[serde(borrow)]
-    operations: Vec<OpBody<'a>>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "lowercase")]
-#[schemars(rename = "BatchOperation")]
-enum OpBody<'a> {
-    Put(#[serde(borrow)] PutBody<'a>),
-    Get(#[serde(borrow)] GetBody<'a>),
-    Delete(#[serde(borrow)] DeleteBody<'a>),
-}
-
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schemars(rename = "BatchPut")]
-struct PutBody<'a> {
-    key: Option<Text<'a>>,
-    key64: Option<Text<'a>>,
-    /// The value. `null` is a valid value.
-    #[serde(borrow, deserialize_with = "given")]
-    value: Option<&'a RawValue>,
-    value64: Option<Text<'a>>,
-    content_type: Option<Text<'a>>,
-    if_revision: Option<u64>,
-    if_absent: Option<bool>,
-}
-
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schemars(rename = "BatchGet")]
-struct GetBody<'a> {
-    #[serde(borrow)]
-    key: Option<Text<'a>>,
-    key64: Option<Text<'a>>,
-}
-
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schemars(rename = "BatchDelete")]
-struct DeleteBody<'a> {
-    #[serde(borrow)]
-    key: Option<Text<'a>>,
-    key64: Option<Text<'a>>,
-    if_revision: Option<u64>,
-}
-
-// A string that borrows from the request buffer unless it contains escapes. (`Option<Cow<str>>` always copies.) A doc
-// comment would become the description of every such field in the OpenAPI document.
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(transparent)]
-pub(crate) struct Text<'a>(#[serde(borrow)] pub(crate) Cow<'a, str>);
-
-impl Text<'_> {
-    /// Converts to `Bytes`. A borrowed string shares `body`, the buffer that it was parsed from.
-    pub(crate) fn bytes(self, body: &Bytes) -> Bytes {
-        match self.0 {
-            Cow::Borrowed(text) => body.slice_ref(text.as_bytes()),
-            Cow::Owned(text) => Bytes::from(text.into_bytes()),
-        }
-    }
-}
+const RESULTS_START: &[u8] = br#"{"results":["#;
 
 /// The details of an operation that are needed to format its result.
 struct BatchOpContext {
@@ -113,26 +46,18 @@ impl BatchOpContext {
 }
 
 pub(super) fn operations() -> Vec<Operation> {
-    let result = fields()
-        .has("put?", kv::was_put())
-        .has("get?", kv::record())
-        .has("delete?", kv::was_deleted())
-        .has("error?", openapi::refer("Problem"));
-    let done = fields()
-        .list("results", result.named("BatchResult"))
-        .numbers("revision");
     let summary = "Executes many independent operations";
     vec![
         openapi::post("batch", "/v1/batch", summary)
             .idempotency(openapi::IdempotencyUse::Refused)
             .query(TIMEOUT)
-            .takes::<BatchBody<'_>>()
+            .takes::<Batch<'_>>()
             .example(serde_json::json!({ "operations": [
                 { "put": { "key": "/a", "value": "text" } },
                 { "get": { "key": "/a" } },
                 { "delete": { "key": "/c" } },
             ] }))
-            .gives(200, done.named("BatchDone"))
+            .returns::<BatchDone>(200)
             .fails(&[Code::TooManyOperations]),
     ]
 }
@@ -141,14 +66,16 @@ pub(super) fn operations() -> Vec<Operation> {
 pub(crate) async fn handle(call: HttpCall<'_>) -> Handled {
     call.only("POST")?;
     let frontend = call.frontend;
-    let timeout = call.parse(TIMEOUT).and_then(|it| call.timeout(&it));
+    let timeout = call.checked_query(TIMEOUT).and_then(|it| call.timeout(&it));
     let timeout = timeout.map_err(Problem::of_write)?;
     let body = call.payload.read().await.map_err(Problem::of_write)?;
     let operations = parse(&body).map_err(Problem::of_write)?;
 
     let mut plan: Vec<Result<BatchOpContext, Problem>> = Vec::with_capacity(operations.len());
     let mut ops = Vec::with_capacity(operations.len());
-    let reads = operations.iter().filter(|it| matches!(it, OpBody::Get(_)));
+    let reads = operations
+        .iter()
+        .filter(|it| matches!(it, BatchOperation::Get(_)));
     let value_bytes_max = (VALUES_BYTES_MAX / reads.count().max(1)) as u32;
     for operation in operations {
         plan.push(
@@ -180,7 +107,7 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Handled {
         timeout,
         _pin: pin,
     };
-    let first = encoder.chunk(br#"{"results":["#).await;
+    let first = encoder.chunk(RESULTS_START).await;
     if encoder.is_done() {
         return Ok(reply::whole(reply::json(StatusCode::OK, first)));
     }
@@ -250,14 +177,14 @@ impl BatchEncoder {
                 )),
             });
             if let Err(problem) = written {
-                json::object(&mut out, |result| problem.write_json(result.field("error")));
+                write_error(&mut out, &problem);
             }
             if !self.is_done() {
                 out.push(b',');
             }
         }
         if self.is_done() {
-            out.extend_from_slice(format!(r#"],"revision":{}}}"#, self.highest.0).as_bytes());
+            write_end(&mut out, self.highest);
         }
         out
     }
@@ -273,8 +200,8 @@ fn is_leased_read(answer: &Result<OpAnswer, Error>) -> bool {
     read.record.as_ref().is_some_and(|it| it.lease != 0)
 }
 
-fn parse(body: &Bytes) -> Result<Vec<OpBody<'_>>, Problem> {
-    let parsed: BatchBody<'_> = body::parse(body)?;
+fn parse(body: &Bytes) -> Result<Vec<BatchOperation<'_>>, Problem> {
+    let parsed: Batch<'_> = body::parse(body)?;
     if parsed.operations.len() > BATCH_OPERATIONS_MAX {
         return Err(Problem::new(
             Code::TooManyOperations,
@@ -285,13 +212,13 @@ fn parse(body: &Bytes) -> Result<Vec<OpBody<'_>>, Problem> {
 }
 
 fn op_of(
-    operation: OpBody<'_>,
+    operation: BatchOperation<'_>,
     body: &Bytes,
     value_bytes_max: u32,
 ) -> Result<(BatchOpContext, Op), Problem> {
     match operation {
-        OpBody::Put(put) => put_of(put, body).map_err(Problem::of_write),
-        OpBody::Get(get) => {
+        BatchOperation::Put(put) => put_of(put, body).map_err(Problem::of_write),
+        BatchOperation::Get(get) => {
             let key = key_of(get.key, get.key64, body)?;
             let context = BatchOpContext::other(&key);
             Ok((
@@ -302,7 +229,7 @@ fn op_of(
                 },
             ))
         }
-        OpBody::Delete(delete) => {
+        BatchOperation::Delete(delete) => {
             let key = key_of(delete.key, delete.key64, body).map_err(Problem::of_write)?;
             let condition = delete.if_revision.map(|at| condition::unchanged(Some(at)));
             let context = BatchOpContext::other(&key);
@@ -311,7 +238,7 @@ fn op_of(
     }
 }
 
-fn put_of(put: PutBody<'_>, body: &Bytes) -> Result<(BatchOpContext, Op), Problem> {
+fn put_of(put: BatchPut<'_>, body: &Bytes) -> Result<(BatchOpContext, Op), Problem> {
     let key = key_of(put.key, put.key64, body)?;
     let condition = match (put.if_revision, put.if_absent.unwrap_or(false)) {
         (None, false) => None,
@@ -336,7 +263,7 @@ pub(crate) fn key_of(
     body: &Bytes,
 ) -> Result<Bytes, Problem> {
     match (key, key64) {
-        (Some(key), None) => key::checked(key.bytes(body)),
+        (Some(key), None) => key::checked(value::bytes(key, body)),
         (None, Some(key64)) => key::from_base64(key64.0.as_bytes()),
         (Some(_), Some(_)) | (None, None) => Err(Problem::new(
             Code::KeyEmpty,
@@ -376,4 +303,55 @@ fn write_answer(
     };
     result.end();
     wrote.inspect_err(|_| out.truncate(start))
+}
+
+fn write_error(out: &mut Vec<u8>, problem: &Problem) {
+    json::object(out, |result| problem.write_json(result.field("error")));
+}
+
+fn write_end(out: &mut Vec<u8>, revision: Revision) {
+    out.extend_from_slice(format!(r#"],"revision":{}}}"#, revision.0).as_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_api::OutcomeKind;
+    use caucus_api::shard::Outcome;
+    use caucus_router::{Read, Written};
+
+    use super::*;
+    use crate::round_trip::{parsed, records};
+
+    #[test]
+    fn results_match_their_type() {
+        let (mut out, mut revision) = (RESULTS_START.to_vec(), Revision(9));
+        let written = |kind: OutcomeKind| {
+            let outcome = Outcome {
+                kind: kind as i32,
+                ..Outcome::default()
+            };
+            OpAnswer::Written(Written {
+                outcome,
+                revision: Revision(9),
+                position: None,
+            })
+        };
+        for (key, record) in records() {
+            let read = OpAnswer::Read(Read {
+                record: Some(record),
+                revision,
+                position: None,
+            });
+            let (put, deleted) = (written(OutcomeKind::Put), written(OutcomeKind::Deleted));
+            for (answer, is_put) in [(put, true), (read, false), (deleted, false)] {
+                let key = key.clone();
+                let context = BatchOpContext { key, is_put };
+                write_answer(&mut out, &context, answer, &mut revision).unwrap();
+                out.push(b',');
+            }
+        }
+        write_error(&mut out, &Problem::condition_failed(7));
+        write_end(&mut out, revision);
+        parsed::<BatchDone>(&out);
+    }
 }

@@ -14,11 +14,13 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::idempotency::WriteIdentity;
 use crate::key::percent_decode;
 use crate::params::Params;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem, invalid};
-use crate::{Backups, MetricsText, body, idempotency, media};
+use crate::query::Query;
+use crate::{Backups, MetricsText, body, media};
 
 /// The maximum length of the name of a lock, counter, topic or other recipe object.
 const NAME_BYTES_MAX: usize = 255;
@@ -34,7 +36,8 @@ pub(crate) struct HttpCall<'a> {
     pub(crate) frontend: &'a Frontend,
     pub(crate) parts: &'a Parts,
     pub(crate) payload: &'a mut Payload,
-    /// The query parameters that the operation declares. They are empty for a handler that parses the query itself.
+    pub(crate) query: &'a Query,
+    /// The query parameters that the operation declares. They are empty for a handler that checks the query itself.
     pub(crate) params: &'a Params<'a>,
     /// The end of the timeout in `params`, or of the default timeout.
     pub(crate) deadline: Instant,
@@ -51,17 +54,13 @@ pub(crate) struct ViewSources {
 }
 
 impl<'a> HttpCall<'a> {
-    /// Whether a query parameter is present, with any value.
-    pub(crate) fn has_param(&self, name: &str) -> bool {
-        has_param(self.parts, name)
-    }
-
     pub(crate) fn method(&self) -> &Method {
         &self.parts.method
     }
 
-    pub(crate) fn parse(&self, allowed: &[&'static str]) -> Result<Params<'a>, Problem> {
-        Params::parse(self.parts.uri.query(), allowed)
+    /// Checks the query against the parameters that the handler allows.
+    pub(crate) fn checked_query(&self, allowed: &'a [&'static str]) -> Result<Params<'a>, Problem> {
+        self.query.check(allowed)
     }
 
     pub(crate) fn deadline_of(&self, params: &Params<'_>) -> Result<Instant, Problem> {
@@ -72,9 +71,12 @@ impl<'a> HttpCall<'a> {
         params.timeout(self.parts, self.frontend.options())
     }
 
-    /// Parses the query, and returns it with the deadline.
-    pub(crate) fn query(&self, allowed: &[&'static str]) -> Result<(Params<'a>, Instant), Problem> {
-        let params = self.parse(allowed)?;
+    /// Checks the query, and returns its parameters with the deadline.
+    pub(crate) fn query(
+        &self,
+        allowed: &'a [&'static str],
+    ) -> Result<(Params<'a>, Instant), Problem> {
+        let params = self.checked_query(allowed)?;
         let deadline = self.deadline_of(&params)?;
         Ok((params, deadline))
     }
@@ -92,13 +94,45 @@ impl<'a> HttpCall<'a> {
         Ok((body::parse_any(&body)?, body))
     }
 
-    /// Returns the request's idempotency key, scoped to its method and path, with `body` as its content.
+    /// Returns the request's idempotency key, scoped to its method and path.
     pub(crate) fn idempotency_key(&self, body: &[u8]) -> Result<Option<IdempotencyKey>, Problem> {
-        let scope = [
-            self.parts.method.as_str().as_bytes(),
-            self.parts.uri.path().as_bytes(),
-        ];
-        idempotency::name(self.frontend, self.parts, &scope, &[body])
+        self.idempotency_key_in(&self.path_scope(), self.params, Some(body))
+    }
+
+    /// Returns the idempotency key of a write whose scope is not its method and path.
+    pub(crate) fn idempotency_key_in(
+        &self,
+        scope: &[&[u8]],
+        params: &Params<'_>,
+        body: Option<&[u8]>,
+    ) -> Result<Option<IdempotencyKey>, Problem> {
+        let identity = WriteIdentity {
+            scope,
+            body,
+            params,
+            legacy: None,
+        };
+        identity.key(self.frontend, self.parts)
+    }
+
+    /// Returns the idempotency key of a write that has a [legacy fingerprint](WriteIdentity::legacy).
+    pub(crate) fn idempotency_key_with_legacy(
+        &self,
+        params: &Params<'_>,
+        body: &[u8],
+        legacy: &[&[u8]],
+    ) -> Result<Option<IdempotencyKey>, Problem> {
+        let identity = WriteIdentity {
+            scope: &self.path_scope(),
+            body: Some(body),
+            params,
+            legacy: Some(legacy),
+        };
+        identity.key(self.frontend, self.parts)
+    }
+
+    fn path_scope(&self) -> [&'a [u8]; 2] {
+        [self.parts.method.as_str(), self.parts.uri.path()].map(str::as_bytes)
     }
 
     /// Rejects all other methods.
@@ -108,12 +142,6 @@ impl<'a> HttpCall<'a> {
             false => Err(Problem::method_not_allowed(method)),
         }
     }
-}
-
-/// Whether a query parameter is present, with any value.
-pub(crate) fn has_param(parts: &Parts, name: &str) -> bool {
-    let mut pairs = parts.uri.query().unwrap_or_default().split('&');
-    pairs.any(|pair| pair.split('=').next() == Some(name))
 }
 
 /// Checks that the caller has a cluster privilege.

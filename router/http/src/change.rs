@@ -4,6 +4,7 @@ use caucus_access::ExecutedTxn;
 use caucus_api::TxnOpAnswer;
 use caucus_api::shard::change::By;
 use caucus_api::txn::TxnBuilder;
+use caucus_http_types::kv::{IncrementBody, Record};
 use http::StatusCode;
 use tokio::time::Instant;
 
@@ -11,15 +12,7 @@ use super::call::{HttpCall, TIMEOUT};
 use super::openapi::{self, Operation};
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
-use super::{body, condition, idempotency, key, kv, txn};
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct IncrementBody {
-    /// The amount to add. Defaults to 1.
-    #[serde(default)]
-    by: Option<i64>,
-}
+use super::{body, condition, key, kv, txn};
 
 pub(super) fn operations() -> Vec<Operation> {
     let change = |id, path, summary| {
@@ -27,7 +20,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .query(TIMEOUT)
             .conditional()
             .named()
-            .gives(200, kv::record())
+            .returns::<Record>(200)
             .fails(&[Code::Impossible])
     };
     let (increment, append) = ("/v1/kv/{key}/increment", "/v1/kv/{key}/append");
@@ -48,14 +41,14 @@ pub(super) async fn handle(call: HttpCall<'_>, path: Option<&str>) -> Result<Ans
 }
 
 async fn change(call: HttpCall<'_>, path: &str, how: &str) -> Result<Answer, Problem> {
-    let params = call.parse(TIMEOUT)?;
+    let params = call.checked_query(TIMEOUT)?;
     let key = key::from_path(path)?;
     let condition = condition::of_write(&call.parts.headers)?;
     let is_conditional = condition.is_some();
     let timeout = call.timeout(&params)?;
     let body = call.payload.read().await?;
     let scope: [&[u8]; 2] = [how.as_bytes(), &key];
-    let name = idempotency::name(call.frontend, call.parts, &scope, &[&body])?;
+    let name = call.idempotency_key_in(&scope, &params, Some(&body))?;
     let by = match how {
         "append" => By::Append(body),
         _ => By::Add(body::parse_any::<IncrementBody>(&body)?.by.unwrap_or(1)),

@@ -3,26 +3,16 @@
 use std::time::Duration;
 
 use caucus_access::Frontend;
+use caucus_http_types::kv::{CompactBody, Compaction};
 use caucus_ring::Revision;
 use caucus_router::{AgeLookup, Error, Reason};
-use http::StatusCode;
 use tokio::time::Instant;
 
 use super::body;
 use super::call::{HttpCall, TIMEOUT};
-use super::openapi::{self, Operation, fields};
+use super::openapi::{self, Operation};
 use super::problem::{Code, Problem, invalid};
-use super::reply::{self, Answer};
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct CompactBody {
-    /// Discards history up to this revision. A request has either this field or `keep_seconds`.
-    #[schemars(range(min = 1))]
-    revision: Option<u64>,
-    /// Discards only history that is older than this number of seconds.
-    keep_seconds: Option<u64>,
-}
+use super::reply::Reply;
 
 pub(super) fn operations() -> Vec<Operation> {
     let summary = "Discards history up to a revision or an age";
@@ -32,27 +22,19 @@ pub(super) fn operations() -> Vec<Operation> {
             .query(TIMEOUT)
             .takes::<CompactBody>()
             .example(serde_json::json!({ "revision": 1 }))
-            .gives(
-                200,
-                fields()
-                    .numbers("compacted kept_seconds?")
-                    .booleans("advanced?"),
-            )
             .fails(&[Code::Compacted, Code::FutureRevision, Code::AgeUnknown]),
     ]
 }
 
 /// Responds once every group has logged the compaction, so that reads below the revision fail from then on.
-async fn compact(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn compact(call: HttpCall<'_>) -> Result<Reply<Compaction>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let requested: CompactBody = body::parse(&call.payload.read().await?)?;
     match (requested.revision, requested.keep_seconds) {
         (Some(0), None) => Err(invalid("the revision must be at least 1")),
         (Some(revision), None) => {
             frontend.compact(Revision(revision), deadline).await?;
-            Ok(reply::object(StatusCode::OK, |object| {
-                object.number("compacted", revision);
-            }))
+            Ok(Reply::ok(&Compaction::up_to(revision)))
         }
         (None, Some(seconds)) => by_age(frontend, seconds, deadline).await,
         (Some(_), Some(_)) => Err(invalid(
@@ -66,7 +48,11 @@ async fn compact(call: HttpCall<'_>) -> Result<Answer, Problem> {
 }
 
 /// Having nothing to discard is a success, so that a scheduled job does not fail on an idle cluster.
-async fn by_age(frontend: &Frontend, seconds: u64, deadline: Instant) -> Result<Answer, Problem> {
+async fn by_age(
+    frontend: &Frontend,
+    seconds: u64,
+    deadline: Instant,
+) -> Result<Reply<Compaction>, Problem> {
     let keep = Duration::from_secs(seconds);
     let (revision, age) = match frontend.revision_at_age(keep, deadline).await? {
         AgeLookup::Found { revision, age } => (revision, age),
@@ -88,11 +74,9 @@ async fn by_age(frontend: &Frontend, seconds: u64, deadline: Instant) -> Result<
         }) => (revision, false),
         Err(error) => return Err(error.into()),
     };
-    Ok(reply::object(StatusCode::OK, |object| {
-        object.number("compacted", compacted);
-        object.boolean("advanced", advanced);
-        if advanced {
-            object.number("kept_seconds", age.as_secs());
-        }
+    Ok(Reply::ok(&Compaction {
+        compacted,
+        advanced: Some(advanced),
+        kept_seconds: advanced.then_some(age.as_secs()),
     }))
 }

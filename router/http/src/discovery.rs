@@ -1,20 +1,19 @@
 //! `GET /v1/discovery/prometheus`: service instances or nodes in the format of Prometheus' HTTP service discovery.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use caucus_access::Frontend;
 use caucus_accounts::ClusterPrivilege;
+use caucus_http_types::services::TargetGroup;
 use caucus_recipes::services::check::{host, is_checkable};
-use caucus_recipes::services::{Instance, InstanceUpdate, RegistryScan, Status};
+use caucus_recipes::services::{Instance, RegistryScan, Status};
 use caucus_ring::Node;
 use http::StatusCode;
-use serde_json::json;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use crate::call::{HttpCall, require};
-use crate::json::{self, ObjectWriter};
-use crate::openapi::{self, Operation, fields, text, word};
+use crate::openapi::{self, Operation, text, word};
 use crate::operator::no_map;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem, invalid};
@@ -25,8 +24,6 @@ const LABEL_PREFIX: &str = "__meta_caucus_";
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 pub(super) fn operations() -> Vec<Operation> {
-    let labels = json!({ "type": "object", "additionalProperties": text() });
-    let group = fields().list("targets", text()).has("labels", labels);
     let summary = "Lists scrape targets for Prometheus";
     vec![
         openapi::get(
@@ -49,7 +46,7 @@ pub(super) fn operations() -> Vec<Operation> {
             "a port that replaces the port of every target",
         )
         .fails(&[Code::BadName])
-        .gives(200, openapi::list(group.named("TargetGroup"))),
+        .returns::<Vec<TargetGroup>>(200),
     ]
 }
 
@@ -77,29 +74,18 @@ async fn add_services(
     let (service, tag) = (params.text("service")?, params.text("tag")?);
     let only_healthy = params.flag("healthy")?;
     service.map(crate::call::check_name).transpose()?;
-    let mut scan = RegistryScan::latest(frontend, service, deadline).await?;
-    // Each status waits here for the registration of its instance.
-    let mut statuses = HashMap::new();
-    while let Some(page) = scan.next(deadline).await? {
-        for change in page {
-            let name = (change.service, change.id);
-            match change.update {
-                InstanceUpdate::Status(status) => _ = statuses.insert(name, status),
-                InstanceUpdate::Registration(None) => {}
-                InstanceUpdate::Registration(Some(instance)) => {
-                    let status = statuses.remove(&name).unwrap_or(Status::Critical);
-                    if tag.is_none_or(|tag| instance.tags.iter().any(|has| has == tag))
-                        && (!only_healthy || status != Status::Critical)
-                        && is_checkable(&instance.address)
-                    {
-                        let labels = instance_labels(name, &instance, status);
-                        targets.push(&instance.address, &instance.port.to_string(), labels)?;
-                    }
-                }
-            }
+    let scan = RegistryScan::latest(frontend, service, deadline).await?;
+    let add = |name, instance: &Instance, status| {
+        if tag.is_none_or(|tag| instance.tags.iter().any(|has| has == tag))
+            && (!only_healthy || status != Status::Critical)
+            && is_checkable(&instance.address)
+        {
+            let labels = instance_labels(name, instance, status);
+            targets.push(&instance.address, &instance.port.to_string(), labels)?;
         }
-    }
-    Ok(())
+        Ok(())
+    };
+    scan.for_each_instance(deadline, add).await
 }
 
 /// Lists the nodes of the cached cluster map, so that monitoring continues without a quorum.
@@ -175,14 +161,12 @@ impl Targets {
         if self.body.len() > 1 {
             self.body.push(b',');
         }
-        let mut group = ObjectWriter::begin(&mut self.body);
-        json::array(group.field("targets"), [&target[..]], json::text);
-        let mut object = ObjectWriter::begin(group.field("labels"));
-        for (name, value) in labels {
-            object.text(&format!("{LABEL_PREFIX}{name}"), &value);
-        }
-        object.end();
-        group.end();
+        let prefixed = |(name, value)| (format!("{LABEL_PREFIX}{name}"), value);
+        let group = TargetGroup {
+            targets: vec![target],
+            labels: labels.into_iter().map(prefixed).collect(),
+        };
+        serde_json::to_writer(&mut self.body, &group).expect("a body has only string keys");
         if self.body.len() > RESPONSE_BYTES_MAX {
             let limit = RESPONSE_BYTES_MAX >> 20;
             return Err(invalid(format!(

@@ -1,5 +1,7 @@
 //! Dispatches requests to their handlers.
 
+mod writes;
+
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::accounts::Encrypted;
-use super::call::{HttpCall, ViewSources, require};
+use super::call::{HttpCall, ViewSources};
 use super::cors::AllowedOrigins;
 use super::payload::Payload;
 use super::problem::{Code, Problem};
@@ -29,12 +31,11 @@ use super::traces::RequestTracer;
 use super::{
     Hooks, Mounts, ServerOptions, admission, batch, connection_limits, kv, listing, stream, txn,
 };
-use crate::contract::{
-    AbandonedWrites, ClientDisconnect, IdempotencyUse, ResponseRecorder, run_steps, set_ignored,
-};
+use crate::contract::{AbandonedWrites, run_steps};
 use crate::handler::Handled;
 use crate::metrics::HttpMetrics;
 use crate::params::{AdmissionWait, Params};
+use crate::query::Query;
 use crate::recipes::config;
 use crate::route::{AUTH, Route, RoutingTable};
 use crate::services::Service;
@@ -104,7 +105,7 @@ impl Dispatcher {
     ) -> (Response<Body>, Option<RequestCharge>) {
         let started = Instant::now();
         let (mut parts, mut body) = request.into_parts();
-        let route = self.routes.route(&parts, |parts| self.mounts.select(parts));
+        let (route, query) = self.route(&parts);
         let meter = self.metrics.begin(route, &parts.method, started);
         if peer.is_encrypted && route.name == AUTH {
             parts.extensions.insert(Encrypted);
@@ -135,7 +136,8 @@ impl Dispatcher {
         if let Some((budget, frontend)) = budget.zip(client_frontend.as_ref()) {
             budget.identify(frontend);
         }
-        let admitted = self.admit(route, &mut parts, &mut body, charge.as_ref(), client);
+        let target = (route, &query);
+        let admitted = self.admit(target, &mut parts, &mut body, charge.as_ref(), client);
         let Some(permit) = admitted.await else {
             let refusal = self.refuse_overloaded(route, &parts, body).await;
             meter.finish(refusal.status());
@@ -144,6 +146,7 @@ impl Dispatcher {
         let request_trace = self.tracer.begin(&parts.headers, started);
         let context = HttpRequestContext {
             route,
+            query: &query,
             started,
             client_frontend: client_frontend.as_ref(),
             trace: request_trace.as_ref().map(|traced| &*traced.trace),
@@ -164,10 +167,19 @@ impl Dispatcher {
         (answer, charge)
     }
 
+    /// Parses the query of a request, and selects its route.
+    fn route(&self, parts: &Parts) -> (&'static Route, Query) {
+        let mut query = Query::parse(&parts.uri);
+        let select = |parts: &Parts| self.mounts.select(parts);
+        let route = self.routes.route(parts, &query, select);
+        route.disable_flags(&parts.method, &mut query);
+        (route, query)
+    }
+
     /// Waits at the admission gate. Authentication comes first, because it raises the connection's budget.
     async fn admit(
         &self,
-        route: &Route,
+        (route, query): (&Route, &Query),
         parts: &mut Parts,
         body: &mut Incoming,
         charge: Option<&RequestCharge>,
@@ -180,7 +192,7 @@ impl Dispatcher {
         let class = match is_etcd {
             true if has_priority => AdmissionClass::Priority,
             true => self.mounts.admission_class(parts),
-            false => admission::classify(route, parts, client.options()),
+            false => admission::classify(route, parts, query, client.options()),
         };
         // A request that lacks valid credentials must not start shedding, or count as load.
         let class = match class {
@@ -347,6 +359,7 @@ impl Dispatcher {
         let guard = SlowRequestGuard {
             frontend: self.frontend(context),
             parts: &parts,
+            query: context.query,
             route: context.route,
             started: context.started,
             trace: context.trace,
@@ -380,106 +393,6 @@ impl Dispatcher {
         streamed(answer)
     }
 
-    /// Handles a request other than a view, under the contract of its operation.
-    async fn enforce(
-        self: &Arc<Self>,
-        context: HttpRequestContext<'_>,
-        parts: &Parts,
-        payload: &mut Payload,
-    ) -> Handled {
-        let frontend = self.frontend(context);
-        if context.route.service == Service::Operator {
-            let deadline = Instant::now() + frontend.options().timeout;
-            require(frontend, ClusterPrivilege::Rebalance, deadline).await?;
-        }
-        let Some(contract) = self.routes.contract(context.route, parts) else {
-            return self.handle(context, parts, payload).await;
-        };
-        let (key_use, mut ignored) = contract
-            .admit(parts, payload)
-            .await
-            .map_err(Problem::of_write)?;
-        let handled = match key_use {
-            None => self.handle(context, parts, payload).await,
-            // This rare path is boxed to keep the common future small.
-            Some(key_use) => {
-                Box::pin(self.handle_detached(context, parts, payload, key_use, &mut ignored)).await
-            }
-        };
-        let mut answer = handled.map_err(|problem| {
-            match matches!(context.route.service, Service::Operator | Service::Plain) {
-                true => contract.with_outcome(problem),
-                false => problem,
-            }
-        })?;
-        set_ignored(answer.headers_mut(), &ignored);
-        Ok(answer)
-    }
-
-    /// Runs a recorded write in its own task, because a disconnect drops the future of the request.
-    async fn handle_detached(
-        self: &Arc<Self>,
-        context: HttpRequestContext<'_>,
-        parts: &Parts,
-        payload: &mut Payload,
-        key_use: IdempotencyUse,
-        ignored: &mut Vec<String>,
-    ) -> Handled {
-        let mut payload = payload.buffered().await;
-        let (mut parts, disconnect) = (parts.clone(), ClientDisconnect::default());
-        parts.extensions.insert(disconnect.clone());
-        let _connected = disconnect.0.clone().drop_guard();
-        let (this, frontend) = (Arc::clone(self), self.frontend(context).clone());
-        let (route, started, trace) = (context.route, context.started, Trace::current());
-        let task = tokio::spawn(async move {
-            let context = HttpRequestContext {
-                route,
-                started,
-                client_frontend: Some(&frontend),
-                trace: trace.as_deref(),
-            };
-            let mut ignored = Vec::new();
-            let handled = {
-                let write = this.handle_once(context, &parts, &mut payload, key_use, &mut ignored);
-                let write = pin!(
-                    this.abandoned
-                        .run(write.boxed(), &disconnect, &this.shutdown)
-                );
-                match &trace {
-                    Some(trace) => trace.watch(write).await,
-                    None => write.await,
-                }
-            };
-            handled.map(|handled| (handled, ignored))
-        });
-        let Ok(Some((handled, names))) = task.await else {
-            let problem = Problem::new(Code::Unavailable, "the request was interrupted");
-            return Err(problem.possibly_applied());
-        };
-        ignored.extend(names);
-        handled
-    }
-
-    /// Replays the recorded response of a write, or handles the write and records its response.
-    async fn handle_once(
-        &self,
-        context: HttpRequestContext<'_>,
-        parts: &Parts,
-        payload: &mut Payload,
-        key_use: IdempotencyUse,
-        ignored: &mut Vec<String>,
-    ) -> Handled {
-        let frontend = self.frontend(context);
-        let recorder =
-            ResponseRecorder::begin(key_use, context.route, frontend, parts, payload).await?;
-        if let Some(replayed) = recorder.replay() {
-            return Ok(replayed);
-        }
-        let handler = self.handle(context, parts, payload).boxed();
-        let handled = recorder.run(handler).await;
-        recorder.finish(handled, ignored).await
-    }
-
     async fn handle(
         &self,
         context: HttpRequestContext<'_>,
@@ -491,6 +404,7 @@ impl Dispatcher {
             frontend: self.frontend(context),
             parts,
             payload,
+            query: context.query,
             params: &params,
             deadline: Instant::now() + self.frontend.options().timeout,
             shutdown: &self.shutdown,
@@ -582,6 +496,7 @@ async fn refuse(mut payload: Payload, mut problem: Problem) -> Response<Body> {
 #[derive(Clone, Copy)]
 struct HttpRequestContext<'a> {
     route: &'static Route,
+    query: &'a Query,
     started: Instant,
     /// The client's frontend, if authentication or the audit log is enabled.
     client_frontend: Option<&'a Frontend>,

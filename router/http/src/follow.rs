@@ -11,49 +11,31 @@ use caucus_follow::{
     FollowError, FollowStatus, Follower, FollowerSlot, KeyDifference, Phase, PromotionOptions,
     SourceError, SourceKind, SourceOptions,
 };
+use caucus_http_types::Key;
+use caucus_http_types::follow::{
+    self as shown, ComparedPart, FollowBody, FollowDifference, PromotionBody,
+};
 use caucus_router::Outcome;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use self::source::FollowBody;
-pub(crate) use self::status::{described_summary, summary};
+pub(crate) use self::status::summary;
 use crate::call::{HttpCall, require};
-use crate::openapi::{self, Operation, fields, or_null, text, word};
+use crate::openapi::{self, Operation};
 use crate::problem::{Code, Problem, invalid};
+use crate::reply::Reply;
 use crate::{body, key, standby};
 
 const FOLLOW: &str = "/v1/follow";
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct PromotionBody {
-    /// Whether to take over without the source, and to lose the changes that this cluster lacks. The source is fenced
-    /// as soon as it responds.
-    force: Option<bool>,
-    /// Whether to proceed although clients are connected to etcd.
-    ignore_clients: Option<bool>,
-}
-
 pub(super) fn operations() -> Vec<Operation> {
-    let difference = fields().key();
-    let difference = difference.has(
-        "what",
-        word("missing extra value revision version lease metadata"),
-    );
-    let part = fields().numbers("revision keys different");
-    let part = part
-        .list("differences", difference)
-        .list("warnings", text())
-        .has("cursor", or_null(text()));
     let operations = [
         openapi::get("get_follow", FOLLOW, "Returns the phase and the lag of follower mode")
-            .handler(show)
-            .gives(200, status::described()),
+            .handler(show),
         openapi::post("start_following", FOLLOW, "Starts or resumes following etcd or another cluster").repeated()
             .handler(start)
             .takes::<FollowBody>()
             .example(json!({ "kind": "etcd", "endpoints": ["http://etcd.invalid:2379"] }))
-            .gives(200, status::described())
             .fails(&[Code::MixedVersions]),
         openapi::post("promote", "/v1/follow/promote", "Makes this follower the primary").repeated()
             .handler(promote)
@@ -62,19 +44,15 @@ pub(super) fn operations() -> Vec<Operation> {
                  promotion. Read the status before a retry, which starts a new attempt if the last one was aborted.",
             )
             .takes::<PromotionBody>()
-            .example(json!({ "force": false }))
-            .gives(200, status::described()),
+            .example(json!({ "force": false })),
         openapi::post("stop_following", "/v1/follow/stop", "Stops following").repeated()
-            .handler(stop)
-            .gives(200, status::described()),
+            .handler(stop),
         openapi::post("detach_follower", "/v1/follow/detach", "Makes this follower a primary without fencing its source").repeated()
-            .handler(detach)
-            .gives(200, status::described()),
+            .handler(detach),
         openapi::get("verify_follower", "/v1/follow/verify", "Compares a part of the keys with the source's")
             .handler(verify)
             .more("Each further part needs the `revision` and the `cursor` of the previous response.")
-            .query(&["revision", "cursor"])
-            .gives(200, part),
+            .query(&["revision", "cursor"]),
     ];
     let codes = &[
         Code::NotSignedIn,
@@ -92,45 +70,46 @@ fn follower(frontend: &Frontend) -> Result<&Follower, Problem> {
     follower.ok_or_else(|| Problem::new(Code::Unavailable, "the node is still starting"))
 }
 
-async fn show(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn show(call: HttpCall<'_>) -> Result<Reply<shown::FollowStatus>, Problem> {
     require(call.frontend, ClusterPrivilege::Status, call.deadline).await?;
     let status = follower(call.frontend)?.status().await.map_err(problem)?;
-    Ok(status::shown(call.frontend, &status))
+    Ok(Reply::ok(&status::shown(call.frontend, &status)))
 }
 
-async fn start(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn start(call: HttpCall<'_>) -> Result<Reply<shown::FollowStatus>, Problem> {
     require(call.frontend, ClusterPrivilege::Admin, call.deadline).await?;
     let (options, discards) = source::parse(&call.payload.read().await?)?;
-    change(
-        call.frontend,
-        FollowChange::Start(options, discards),
-        call.deadline,
-    )
-    .await
+    let start = FollowChange::Start(options, discards);
+    Ok(Reply::ok(
+        &change(call.frontend, start, call.deadline).await?,
+    ))
 }
 
-async fn promote(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn promote(call: HttpCall<'_>) -> Result<Reply<shown::FollowStatus>, Problem> {
     require(call.frontend, ClusterPrivilege::Admin, call.deadline).await?;
     let given: PromotionBody = body::parse_any(&call.payload.read().await?)?;
     let options = PromotionOptions {
         is_forced: given.force.unwrap_or(false),
         ignores_clients: given.ignore_clients.unwrap_or(false),
     };
-    change(call.frontend, FollowChange::Promote(options), call.deadline).await
+    let status = change(call.frontend, FollowChange::Promote(options), call.deadline).await?;
+    Ok(Reply::ok(&status))
 }
 
-async fn stop(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn stop(call: HttpCall<'_>) -> Result<Reply<shown::FollowStatus>, Problem> {
     let before = follower(call.frontend).ok().map(Follower::state);
     let mut status = change(call.frontend, FollowChange::Stop, call.deadline).await?;
-    status["warnings"] = Value::from_iter(before.and_then(|state| state.stop_warning()));
-    Ok(status)
+    let warning = before.and_then(|state| state.stop_warning());
+    status.warnings = Vec::from_iter(warning.map(Into::into));
+    Ok(Reply::ok(&status))
 }
 
-async fn detach(call: HttpCall<'_>) -> Result<Value, Problem> {
-    change(call.frontend, FollowChange::Detach, call.deadline).await
+async fn detach(call: HttpCall<'_>) -> Result<Reply<shown::FollowStatus>, Problem> {
+    let status = change(call.frontend, FollowChange::Detach, call.deadline).await?;
+    Ok(Reply::ok(&status))
 }
 
-async fn verify(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn verify(call: HttpCall<'_>) -> Result<Reply<ComparedPart>, Problem> {
     require(call.frontend, ClusterPrivilege::Admin, call.deadline).await?;
     call.frontend.allow(status::READ_ALL, call.deadline).await?;
     let revision = call.params.revision()?.map(|revision| revision.0);
@@ -142,18 +121,17 @@ async fn verify(call: HttpCall<'_>) -> Result<Value, Problem> {
     }
     let part = follower(call.frontend)?.verify(revision, start.unwrap_or_default());
     let part = part.await.map_err(problem)?;
-    let shown = |difference: &KeyDifference| {
-        let mut row = json!({ "what": difference.what });
-        caucus_access::json::name(&mut row, "key", &difference.key);
-        row
+    let shown = |difference: &KeyDifference| FollowDifference {
+        key: Key::of(&difference.key),
+        what: difference.what.into(),
     };
-    Ok(json!({
-        "revision": part.revision,
-        "keys": part.keys,
-        "different": part.different,
-        "differences": Value::from_iter(part.differences.iter().map(shown)),
-        "warnings": part.warnings,
-        "cursor": part.next.map(|next| BASE64_URL_SAFE_NO_PAD.encode(next)),
+    Ok(Reply::ok(&ComparedPart {
+        cursor: part.next.map(|next| BASE64_URL_SAFE_NO_PAD.encode(next)),
+        differences: part.differences.iter().map(shown).collect(),
+        different: part.different,
+        keys: part.keys,
+        revision: part.revision,
+        warnings: part.warnings,
     }))
 }
 
@@ -213,7 +191,7 @@ async fn change(
     caller: &Frontend,
     request: FollowChange,
     deadline: Instant,
-) -> Result<Value, Problem> {
+) -> Result<shown::FollowStatus, Problem> {
     // A client that disconnects must not interrupt a start between its two steps.
     let frontend = caller.clone();
     let task = tokio::spawn(async move {

@@ -13,6 +13,7 @@ use futures::stream::unfold;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName};
 use http::request::Parts;
 use http::{HeaderValue, Response};
+use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -118,7 +119,7 @@ impl Frames {
         self.ended
     }
 
-    fn take(&mut self) -> Bytes {
+    pub(crate) fn take(&mut self) -> Bytes {
         std::mem::take(&mut self.out).into()
     }
 
@@ -164,6 +165,23 @@ impl Frames {
         if self.form == Framing::Events {
             self.out.push(b'\n');
         }
+    }
+
+    /// Writes a variant of an enum with `#[serde(tag = "event")]`, with an optional ID for resuming.
+    pub(crate) fn send(&mut self, id: Option<u64>, message: &impl Serialize) {
+        let mut json = serde_json::to_vec(message).expect("a message has only string keys");
+        json::join_lines(&mut json);
+        if self.form == Framing::Events {
+            if let Some(id) = id {
+                let _ = writeln!(self.out, "id: {id}");
+            }
+            // The tag comes first: `{"event":"NAME"`.
+            let name = json.split(|byte| *byte == b'"').nth(3).unwrap_or_default();
+            let _ = write!(self.out, "event: {}\ndata: ", name.escape_ascii());
+            json.push(b'\n');
+        }
+        json.push(b'\n');
+        self.out.append(&mut json);
     }
 
     /// Writes a keepalive. An ID without data sets the last event ID of an `EventSource`, and dispatches no event.
@@ -388,5 +406,16 @@ mod tests {
         assert_eq!(message(Framing::Lines), format!("{line}\n"));
         let event = format!("id: 7\nevent: put\ndata: {line}\n\n");
         assert_eq!(message(Framing::Events), event);
+    }
+
+    #[test]
+    fn a_heartbeat_matches_its_type() {
+        let (id, generation) = (-1, Some(2));
+        for position in [None, Some(StreamPosition { id, generation })] {
+            let mut frames = Frames::new(Framing::Lines);
+            frames.alive(position);
+            let line = frames.take();
+            crate::round_trip::parsed::<caucus_http_types::problem::Alive>(line.trim_ascii_end());
+        }
     }
 }

@@ -1,12 +1,13 @@
 //! Adapts the functions that operations name to one type, which the routing table stores.
 
 use futures::future::{BoxFuture, TryFutureExt as _};
-use http::{Response, StatusCode};
-use serde_json::Value;
+use http::Response;
+use schemars::{JsonSchema, SchemaGenerator};
 
 use crate::call::HttpCall;
+use crate::openapi::SchemaFn;
 use crate::problem::Problem;
-use crate::reply::{self, Answer, Body};
+use crate::reply::{self, Answer, Body, Reply};
 
 pub(crate) type Handled = Result<Response<Body>, Problem>;
 
@@ -19,6 +20,9 @@ pub(crate) type BoxedHandler =
 /// An `async fn` that takes the request and the `N` parameters of its path.
 pub(crate) trait HandlerFn<'a, const N: usize> {
     fn start(&self, call: HttpCall<'a>, path: PathParams<'a>) -> BoxFuture<'a, Handled>;
+
+    /// Returns the schema of the JSON body, if the type of the output determines it.
+    fn schema(&self) -> Option<SchemaFn>;
 }
 
 impl<'a, F, T, R: HandlerOutput> HandlerFn<'a, 0> for F
@@ -28,6 +32,10 @@ where
 {
     fn start(&self, call: HttpCall<'a>, _: PathParams<'a>) -> BoxFuture<'a, Handled> {
         Box::pin(self(call).map_ok(R::into_response))
+    }
+
+    fn schema(&self) -> Option<SchemaFn> {
+        R::SCHEMA
     }
 }
 
@@ -39,6 +47,10 @@ where
     fn start(&self, call: HttpCall<'a>, path: PathParams<'a>) -> BoxFuture<'a, Handled> {
         Box::pin(self(call, path[0]).map_ok(R::into_response))
     }
+
+    fn schema(&self) -> Option<SchemaFn> {
+        R::SCHEMA
+    }
 }
 
 impl<'a, F, T, R: HandlerOutput> HandlerFn<'a, 2> for F
@@ -49,10 +61,16 @@ where
     fn start(&self, call: HttpCall<'a>, path: PathParams<'a>) -> BoxFuture<'a, Handled> {
         Box::pin(self(call, path[0], path[1]).map_ok(R::into_response))
     }
+
+    fn schema(&self) -> Option<SchemaFn> {
+        R::SCHEMA
+    }
 }
 
-/// A buffered response, a streaming response, or the JSON body of a 200 response.
+/// A buffered or a streaming response.
 pub(crate) trait HandlerOutput: 'static {
+    const SCHEMA: Option<SchemaFn> = None;
+
     fn into_response(self) -> Response<Body>;
 }
 
@@ -68,8 +86,10 @@ impl HandlerOutput for reply::Streamed {
     }
 }
 
-impl HandlerOutput for Value {
+impl<T: JsonSchema + 'static> HandlerOutput for Reply<T> {
+    const SCHEMA: Option<SchemaFn> = Some(SchemaGenerator::subschema_for::<T>);
+
     fn into_response(self) -> Response<Body> {
-        reply::whole(reply::value(StatusCode::OK, &self))
+        reply::whole(self.into())
     }
 }

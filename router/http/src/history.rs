@@ -5,11 +5,12 @@
 //! selects the history, and a read parameter such as `raw` always selects the key.
 
 use caucus_api::shard::Changes;
+use caucus_http_types::kv::History;
 
 use super::call::HttpCall;
 use super::json::ObjectWriter;
 use super::kv;
-use super::openapi::{self, Operation, either, fields};
+use super::openapi::{self, Operation};
 use super::problem::Problem;
 use super::reply::{self, Answer};
 use super::times::KnownTimes;
@@ -20,14 +21,6 @@ const LIMIT_DEFAULT: usize = 100;
 const PARAMS: &[&str] = &["history", "limit", "below", "timeout", "key64"];
 
 pub(super) fn operations() -> Vec<Operation> {
-    let gone = fields()
-        .key()
-        .has("deleted", serde_json::json!({ "const": true }))
-        .numbers("revision")
-        .texts("time? earliest_time?");
-    let page = fields()
-        .list("changes", either([kv::record(), gone.named("Deletion")]))
-        .numbers("below?");
     let path = "/v1/kv/{key}/history";
     vec![
         openapi::get("key_history", path, "Lists the changes of a key, newest first")
@@ -38,7 +31,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .query(PARAMS)
             .without(&["history", "key64"])
             .limit(LIMIT_MAX, "changes per page")
-            .gives(200, page.named("History")),
+            .returns::<History>(200),
     ]
 }
 
@@ -49,7 +42,7 @@ pub(super) fn of(path: &str) -> Option<&str> {
 
 /// Returns one page of history; its `below` field is the cursor for the next page. `path` is as for [`kv::key_of`].
 pub(super) async fn handle(call: &HttpCall<'_>, path: Option<&str>) -> Result<Answer, Problem> {
-    let (frontend, params) = (call.frontend, call.parse(PARAMS)?);
+    let (frontend, params) = (call.frontend, call.checked_query(PARAMS)?);
     let key = kv::key_of(path, &params, PARAMS)?;
     let limit = params.number("limit", 1..=LIMIT_MAX)?;
     let below = params.number("below", 1..=usize::MAX >> 1)?;
@@ -67,6 +60,7 @@ pub(super) async fn handle(call: &HttpCall<'_>, path: Option<&str>) -> Result<An
     }))
 }
 
+/// Uses the writer of a read, because only that writer keeps the whitespace around a JSON value.
 fn page(object: &mut ObjectWriter<'_>, key: &[u8], changes: &Changes, times: &KnownTimes) {
     object.objects("changes", &changes.changes, |object, change| {
         match &change.record {
@@ -81,5 +75,35 @@ fn page(object: &mut ObjectWriter<'_>, key: &[u8], changes: &Changes, times: &Kn
     });
     if let (true, Some(last)) = (changes.more, changes.changes.last()) {
         object.number("below", last.revision);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_api::placement::TimeMark;
+    use caucus_http_types::kv::HistoryChange;
+
+    use super::*;
+    use crate::round_trip::{items, parsed};
+
+    #[test]
+    fn a_page_matches_its_type() {
+        let times = KnownTimes(vec![TimeMark {
+            revision: 9,
+            since_s: 60,
+            until_s: 70,
+        }]);
+        for item in items() {
+            let is_put = item.record.is_some();
+            let mut changes = Changes {
+                changes: vec![Default::default()],
+                more: is_put,
+            };
+            let mut json = Vec::new();
+            changes.changes[0].record = item.record;
+            crate::json::object(&mut json, |it| page(it, &item.key, &changes, &times));
+            let change = &parsed::<History>(&json).changes[0];
+            assert_eq!(matches!(change, HistoryChange::Put(_)), is_put);
+        }
     }
 }

@@ -2,43 +2,21 @@
 
 use caucus_accounts::ClusterPrivilege;
 use caucus_api::holds::{BACKUP_HOLD, HistoryHold, HistoryHolds, HoldCommand, NewHold};
+use caucus_http_types::holds::{self as shown, HoldBody, HoldSettings};
 use caucus_ring::FormatLevel;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::body;
 use super::call::{HttpCall, TIMEOUT, require};
-use super::openapi::{self, Operation, fields};
+use super::openapi::{self, Operation};
 use super::problem::{Code, Problem, invalid};
+use super::reply::Reply;
 
 const HOLDS: &str = "/v1/holds";
 const HOLD: &str = "/v1/holds/{hold}";
 const TTL_S_DEFAULT: u32 = 3600;
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct HoldSettings {
-    /// Whether holds can be taken, and etcd's `Compact` only raises the floor. Disabling releases all holds.
-    enabled: bool,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct HoldBody {
-    /// The oldest revision to keep; the current one by default. It may be below the floor.
-    #[schemars(range(min = 1))]
-    revision: Option<u64>,
-    /// The seconds after which the hold expires unless it is taken again; 3600 by default.
-    #[schemars(range(min = 1, max = 2_592_000))]
-    ttl: Option<u32>,
-}
-
 pub(super) fn operations() -> Vec<Operation> {
-    let hold = fields().texts("name").numbers("held_revision ttl rest");
-    let hold = hold.booleans("broken").named("HistoryHold");
-    let holds = fields()
-        .booleans("enabled overridden")
-        .numbers("floor oldest_revision");
-    let holds = holds.list("holds", hold.clone()).named("HistoryHolds");
     let codes = &[
         Code::NotSignedIn,
         Code::PermissionDenied,
@@ -49,21 +27,18 @@ pub(super) fn operations() -> Vec<Operation> {
         openapi::get("list_holds", HOLDS, "Lists the history holds")
             .handler(list)
             .query(TIMEOUT)
-            .gives(200, holds.clone())
             .fails(&codes[..2]),
         openapi::put("enable_holds", HOLDS, "Enables or disables history holds")
             .handler(enable)
             .query(TIMEOUT)
             .takes::<HoldSettings>()
             .example(json!({ "enabled": true }))
-            .gives(200, holds.clone())
             .fails(codes),
         openapi::put("take_hold", HOLD, "Creates, moves or renews a history hold")
             .handler(take)
             .query(TIMEOUT)
             .takes::<HoldBody>()
             .example(json!({ "ttl": 600 }))
-            .gives(200, hold)
             .fails(codes)
             .fails(&[Code::Compacted, Code::FutureRevision, Code::Conflict]),
         openapi::delete(
@@ -73,23 +48,22 @@ pub(super) fn operations() -> Vec<Operation> {
         )
         .handler(release)
         .query(TIMEOUT)
-        .gives(200, holds)
         .fails(codes),
     ]
 }
 
-async fn list(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn list(call: HttpCall<'_>) -> Result<Reply<shown::HistoryHolds>, Problem> {
     Ok(shown(&call.frontend.holds(call.deadline).await?))
 }
 
-async fn enable(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn enable(call: HttpCall<'_>) -> Result<Reply<shown::HistoryHolds>, Problem> {
     let settings: HoldSettings = body::parse(&call.payload.read().await?)?;
     Ok(shown(
         &change(call, HoldCommand::Enable(settings.enabled)).await?,
     ))
 }
 
-async fn take(call: HttpCall<'_>, name: &str) -> Result<Value, Problem> {
+async fn take(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::HistoryHold>, Problem> {
     let requested: HoldBody = body::parse(&call.payload.read().await?)?;
     if name == BACKUP_HOLD {
         return Err(invalid(format!("the name `{BACKUP_HOLD}` is reserved")));
@@ -106,10 +80,12 @@ async fn take(call: HttpCall<'_>, name: &str) -> Result<Value, Problem> {
     };
     let state = change(call, HoldCommand::Take(hold)).await?;
     let released = || Problem::new(Code::Conflict, "another client has released the hold");
-    state.get(name).map(shown_hold).ok_or_else(released)
+    Ok(Reply::ok(&shown_hold(
+        state.get(name).ok_or_else(released)?,
+    )))
 }
 
-async fn release(call: HttpCall<'_>, name: &str) -> Result<Value, Problem> {
+async fn release(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::HistoryHolds>, Problem> {
     Ok(shown(
         &change(call, HoldCommand::Release(name.to_owned())).await?,
     ))
@@ -126,22 +102,22 @@ async fn change(call: HttpCall<'_>, command: HoldCommand) -> Result<HistoryHolds
     Ok(frontend.change_holds(command, deadline).await?)
 }
 
-fn shown(state: &HistoryHolds) -> Value {
-    json!({
-        "enabled": state.is_enabled,
-        "overridden": state.is_overridden,
-        "floor": state.floor,
-        "oldest_revision": state.removable,
-        "holds": Vec::from_iter(state.holds.iter().map(shown_hold)),
+fn shown(state: &HistoryHolds) -> Reply<shown::HistoryHolds> {
+    Reply::ok(&shown::HistoryHolds {
+        enabled: state.is_enabled,
+        floor: state.floor,
+        holds: state.holds.iter().map(shown_hold).collect(),
+        oldest_revision: state.removable,
+        overridden: state.is_overridden,
     })
 }
 
-fn shown_hold(hold: &HistoryHold) -> Value {
-    json!({
-        "name": hold.name,
-        "held_revision": hold.revision,
-        "ttl": hold.ttl_s,
-        "rest": hold.remaining_s,
-        "broken": hold.is_broken,
-    })
+fn shown_hold(hold: &HistoryHold) -> shown::HistoryHold {
+    shown::HistoryHold {
+        broken: hold.is_broken,
+        held_revision: hold.revision,
+        name: hold.name.clone(),
+        rest: hold.remaining_s,
+        ttl: hold.ttl_s,
+    }
 }

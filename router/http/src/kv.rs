@@ -4,6 +4,7 @@ use bytes::Bytes;
 use caucus_api::limits::VALUE_BYTES_MAX;
 use caucus_api::shard::{Condition, Delete, Outcome, Put, Record, Write};
 use caucus_api::{OutcomeKind, WriteAction};
+use caucus_http_types::kv::{self as shown, KeyDeleteBody, WasDeleted, WasPut};
 use caucus_ring::Revision;
 use caucus_router::Reason;
 use http::header::CONTENT_SECURITY_POLICY;
@@ -13,37 +14,17 @@ use tokio::time::Instant;
 use super::call::HttpCall;
 use super::condition::{self, PreconditionResult, ReadConditions};
 use super::json::{self, ObjectWriter};
-use super::openapi::{self, Operation, fields};
+use super::openapi::{self, Operation};
 use super::params::Params;
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
 use super::route::KEY_PREFIX;
-use super::{change, history, idempotency, key, media, missing_key, serializable};
+use super::{change, history, key, media, missing_key, serializable};
 
 pub(super) const METHODS: &str = "GET, HEAD, PUT, DELETE";
 const READ_PARAMS: &[&str] = &["raw", "consistency", "revision", "timeout", "key64"];
 const DELETE_PARAMS: &[&str] = &["timeout", "key64"];
 const PUT_PARAMS: &[&str] = &["timeout", "lease", "key64"];
-
-/// Returns the schema of the output of [`write_record`]. Only a history adds the times.
-pub(super) fn record() -> serde_json::Value {
-    fields()
-        .key()
-        .value()
-        .revisions()
-        .texts("lease? time? earliest_time?")
-        .named("Record")
-}
-
-/// Returns the schema of the output of [`write_put`].
-pub(super) fn was_put() -> serde_json::Value {
-    fields().key().revisions().named("WasPut")
-}
-
-/// Returns the schema of the output of [`write_deleted`].
-pub(super) fn was_deleted() -> serde_json::Value {
-    fields().numbers("deleted revision").named("WasDeleted")
-}
 
 pub(super) fn operations() -> Vec<Operation> {
     const KEY: &str = "/v1/kv/{key}";
@@ -53,8 +34,8 @@ pub(super) fn operations() -> Vec<Operation> {
             .takes_value()
             .conditional()
             .named()
-            .gives(200, was_put())
-            .gives(201, was_put())
+            .returns::<WasPut>(200)
+            .returns::<WasPut>(201)
             .fails(&[Code::LeaseNotFound])
     };
     let delete = |id, path, summary| {
@@ -63,7 +44,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .accepts::<KeyDeleteBody>()
             .conditional()
             .named()
-            .gives(200, was_deleted())
+            .returns::<WasDeleted>(200)
     };
     vec![
         openapi::get("get_key", KEY, "Reads a key")
@@ -74,7 +55,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .query(READ_PARAMS)
             .without(&["raw", "key64"])
             .conditional()
-            .gives(200, record())
+            .returns::<shown::Record>(200)
             .fails(&[Code::KeyNotFound, Code::Compacted, Code::FutureRevision]),
         put("put_key", KEY, "Sets a key").without(&["key64"]),
         delete("delete_key", KEY, "Deletes a key").without(&["key64"]),
@@ -91,7 +72,7 @@ pub(super) fn operations() -> Vec<Operation> {
 pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let path_key = call.parts.uri.path().strip_prefix(KEY_PREFIX);
     match call.parts.method {
-        Method::GET if call.has_param("history") => history::handle(&call, path_key).await,
+        Method::GET if call.query.selects("history") => history::handle(&call, path_key).await,
         Method::GET => match path_key.and_then(history::of) {
             Some(key) => get_or_history(&call, path_key, key).await,
             None => get(&call, path_key, false).await,
@@ -110,8 +91,8 @@ async fn get_or_history(
     whole: Option<&str>,
     key: &str,
 ) -> Result<Answer, Problem> {
-    let may_be_either = call.parse(&["timeout"]).is_ok();
-    let may_be_history = call.parse(&["limit", "below", "timeout"]).is_ok();
+    let may_be_either = call.checked_query(&["timeout"]).is_ok();
+    let may_be_history = call.checked_query(&["limit", "below", "timeout"]).is_ok();
     if may_be_either || !may_be_history {
         let answer = get(call, whole, false).await;
         let is_there = match &answer {
@@ -147,7 +128,7 @@ pub(super) fn key_of(
 }
 
 async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<Answer, Problem> {
-    let (frontend, params) = (call.frontend, call.parse(READ_PARAMS)?);
+    let (frontend, params) = (call.frontend, call.checked_query(READ_PARAMS)?);
     let key = key_of(path_key, &params, READ_PARAMS)?;
     let condition = ReadConditions::parse(&call.parts.headers)?;
     let raw = params.flag("raw")?;
@@ -233,18 +214,13 @@ pub(super) fn write_record(out: &mut Vec<u8>, key: &[u8], record: &Record) {
 }
 
 async fn put(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Problem> {
-    let params = call.parse(PUT_PARAMS)?;
+    let params = call.checked_query(PUT_PARAMS)?;
     let key = key_of(path_key, &params, PUT_PARAMS)?;
     let condition = condition::of_write(&call.parts.headers)?;
     let timeout = call.timeout(&params)?;
     let content_type = call.content_type()?;
     let value = call.payload.read().await?;
-    let name = idempotency::name(
-        call.frontend,
-        call.parts,
-        &[b"put", &key],
-        &[&value, params.get("lease").unwrap_or(b"")],
-    )?;
+    let name = call.idempotency_key_in(&[b"put", &key], &params, Some(&value))?;
     let value = media::checked(content_type, value)?;
     let mut write = put_of(key.clone(), value, content_type, condition)?;
     if let Some(WriteAction::Put(put)) = &mut write.action {
@@ -323,12 +299,6 @@ pub(super) fn write_put(out: &mut Vec<u8>, key: &[u8], outcome: &Outcome) -> Res
     }
 }
 
-/// The optional body of a delete, as in a batch.
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-struct KeyDeleteBody {
-    if_revision: Option<u64>,
-}
-
 /// Returns the condition in the body of a delete. A body that is not a JSON object has none.
 fn if_revision(body: &[u8]) -> Result<Option<u64>, Problem> {
     let json = crate::body::strip_bom(body).trim_ascii_start();
@@ -339,7 +309,7 @@ fn if_revision(body: &[u8]) -> Result<Option<u64>, Problem> {
 }
 
 async fn delete(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Problem> {
-    let params = call.parse(DELETE_PARAMS)?;
+    let params = call.checked_query(DELETE_PARAMS)?;
     let key = key_of(path_key, &params, DELETE_PARAMS)?;
     let mut condition = condition::of_write(&call.parts.headers)?;
     let deadline = call.deadline_of(&params)?;
@@ -348,7 +318,7 @@ async fn delete(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Pr
         Err(problem) if problem.code == Code::BodyTooLarge => Bytes::new(),
         read => read?,
     };
-    let mut content: Vec<&[u8]> = Vec::new();
+    let mut content = None;
     if let Some(revision) = if_revision(&body)? {
         let wanted = condition::unchanged(Some(revision));
         if condition.is_some_and(|given| given != wanted) {
@@ -356,9 +326,9 @@ async fn delete(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Pr
             return Err(Problem::new(Code::MalformedIfMatch, why));
         }
         condition = Some(wanted);
-        content.push(&body);
+        content = Some(&body[..]);
     }
-    let name = idempotency::name(call.frontend, call.parts, &[b"delete", &key], &content)?;
+    let name = call.idempotency_key_in(&[b"delete", &key], &params, content)?;
     let delete = delete_of(key.clone(), condition);
     let written = call.frontend.write(delete, name, deadline).await?;
     let mut body = Vec::with_capacity(48);
@@ -393,4 +363,30 @@ pub(super) fn unexpected_outcome() -> Problem {
         outcome: caucus_router::Outcome::Unknown,
     }
     .into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::round_trip::{parsed, records};
+
+    #[test]
+    fn responses_match_their_types() {
+        let outcome = |kind: OutcomeKind| Outcome {
+            kind: kind as i32,
+            revision: 5,
+            create_revision: 3,
+            version: 2,
+            ..Outcome::default()
+        };
+        for (key, record) in records() {
+            let [mut read, mut put, mut deleted] = [const { Vec::new() }; 3];
+            write_record(&mut read, &key, &record);
+            parsed::<shown::Record>(&read);
+            write_put(&mut put, &key, &outcome(OutcomeKind::Put)).unwrap();
+            parsed::<WasPut>(&put);
+            write_deleted(&mut deleted, &outcome(OutcomeKind::Deleted)).unwrap();
+            parsed::<WasDeleted>(&deleted);
+        }
+    }
 }

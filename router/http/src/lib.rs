@@ -41,6 +41,8 @@ mod operator;
 mod probes;
 mod quotas;
 mod recipes;
+#[cfg(test)]
+mod round_trip;
 mod route;
 mod serializable;
 mod services;
@@ -55,7 +57,8 @@ mod value;
 mod watch;
 
 use caucus_http_message::{
-    body, condition, idempotency, json, key, lease, media, params, payload, problem, static_file,
+    body, condition, idempotency, json, key, lease, media, params, payload, problem, query,
+    static_file,
 };
 
 pub use backup::Backups;

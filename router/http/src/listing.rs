@@ -6,14 +6,14 @@ use bytes::Bytes;
 use caucus_api::holders::has_leased_key;
 use caucus_api::limits::{PAGE_KEYS_DEFAULT, PAGE_KEYS_MAX};
 use caucus_api::shard::Item;
+use caucus_http_types::kv::{self as shown, ListingLine};
 use caucus_ring::Revision;
 use caucus_router::{Listing, Page};
 use http::{Method, StatusCode};
 
 use super::call::HttpCall;
 use super::json::{self, ObjectWriter};
-use super::kv;
-use super::openapi::{self, Operation, either, fields};
+use super::openapi::{self, Operation};
 use super::params::{Params, impossible};
 use super::problem::{Code, Problem};
 use super::reply::{self, Answer};
@@ -38,23 +38,6 @@ const METHODS: &str = "GET, PUT, DELETE";
 const CURSOR_FORM: u8 = 1;
 
 pub(super) fn operations() -> Vec<Operation> {
-    let page = fields()
-        .list("items", kv::record())
-        .list("prefixes", openapi::text())
-        .list("prefixes64?", openapi::text())
-        .texts("cursor?")
-        .numbers("revision");
-    let end = fields()
-        .has("end", serde_json::json!({ "const": true }))
-        .numbers("items revision")
-        .texts("cursor?");
-    let prefix = fields().texts("prefix? prefix64?");
-    let line = either([
-        kv::record(),
-        prefix.named("FoldedPrefix"),
-        end.named("ListingEnd"),
-        openapi::refer("Problem"),
-    ]);
     vec![
         openapi::get("list_keys", "/v1/kv", "Lists keys across all groups, in order")
             .more(
@@ -63,8 +46,8 @@ pub(super) fn operations() -> Vec<Operation> {
             )
             .query(PARAMS)
             .limit(PAGE_KEYS_MAX, "keys per page")
-            .gives(200, page.named("Page"))
-            .answers_with(200, super::stream::NDJSON, line)
+            .returns::<shown::Page>(200)
+            .returns_as::<ListingLine>(200, super::stream::NDJSON)
             .fails(&[Code::Compacted, Code::FutureRevision, Code::InvalidCursor]),
     ]
 }
@@ -74,7 +57,7 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     if call.method() != Method::GET {
         return Err(Problem::method_not_allowed(METHODS));
     }
-    let (frontend, params) = (call.frontend, call.parse(PARAMS)?);
+    let (frontend, params) = (call.frontend, call.checked_query(PARAMS)?);
     let mut listing = listing(&params, PAGE_KEYS_MAX)?;
     let deadline = call.deadline_of(&params)?;
     // Read all groups, and all following pages, at one revision.
@@ -204,9 +187,16 @@ pub(super) fn write_item(out: &mut Vec<u8>, item: &Item, keys_only: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::query::Query;
+    use crate::round_trip::{items, parsed};
+
+    fn query_of(query: &str) -> Query {
+        Query::parse(&format!("/?{query}").parse().unwrap())
+    }
 
     fn range(query: &str) -> Result<(String, String), Code> {
-        let params = Params::parse(Some(query), PARAMS).unwrap();
+        let query = query_of(query);
+        let params = query.check(PARAMS).unwrap();
         let text = |bytes: Bytes| bytes.escape_ascii().to_string();
         listing(&params, PAGE_KEYS_MAX)
             .map(|listing| (text(listing.start), text(listing.end)))
@@ -246,9 +236,40 @@ mod tests {
             with("prefix=/a/&revision=7", &here),
             Err(Code::InvalidCursor)
         );
-        let query = format!("prefix=/a/&cursor={then}");
-        let params = Params::parse(Some(&query), PARAMS).unwrap();
+        let query = query_of(&format!("prefix=/a/&cursor={then}"));
+        let params = query.check(PARAMS).unwrap();
         let listing = listing(&params, PAGE_KEYS_MAX).unwrap();
         assert_eq!(listing.revision, Some(Revision(7)));
+    }
+
+    #[test]
+    fn pages_and_lines_match_their_types() {
+        for keys_only in [false, true] {
+            let page = Page {
+                items: items(),
+                next: keys_only.then(|| Bytes::from_static(b"/next")),
+                revision: Revision(9),
+                count: 0,
+                bytes: 0,
+                metadata_bytes: 0,
+                hash: 0,
+                compacted: Revision(0),
+                beside: None,
+                scanned_bytes: 0,
+            };
+            let listing = Listing {
+                keys_only,
+                ..Listing::default()
+            };
+            parsed::<shown::Page>(&page_json(&page, &listing));
+            for item in &page.items {
+                let mut line = Vec::new();
+                write_item(&mut line, item, keys_only);
+                match item.record {
+                    Some(_) => _ = parsed::<shown::Record>(&line),
+                    None => _ = parsed::<shown::FoldedPrefix>(&line),
+                }
+            }
+        }
     }
 }

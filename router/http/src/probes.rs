@@ -2,29 +2,27 @@
 
 use std::time::Duration;
 
+use caucus_http_types::cluster::{NodeNotReady, NodeReady};
 use caucus_ring::FormatLevel;
 use caucus_router::Readiness;
 use http::{HeaderValue, StatusCode};
 use tokio::time::Instant;
 
 use super::call::HttpCall;
-use super::json;
-use super::openapi::{Operation, fields, get, number, text};
+use super::openapi::{Operation, get};
 use super::problem::Problem;
-use super::reply::{self, Answer};
+use super::reply::{self, Answer, Reply};
 
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The timeout of a readiness probe.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn operations() -> Vec<Operation> {
-    let ready = || fields().booleans("ready");
-    let why = ready().texts("reason").list("groups", number());
     vec![
         get("healthz", "/healthz", "Checks that the node is alive")
             .shows(healthz)
             .plain()
-            .answers_with(200, PLAIN, text()),
+            .returns_as::<String>(200, PLAIN),
         get(
             "readyz",
             "/readyz",
@@ -32,8 +30,8 @@ pub(super) fn operations() -> Vec<Operation> {
         )
         .shows(readyz)
         .plain()
-        .gives(200, ready())
-        .gives(503, why),
+        .returns::<NodeReady>(200)
+        .returns::<NodeNotReady>(503),
         get(
             "metrics",
             "/metrics",
@@ -41,7 +39,7 @@ pub(super) fn operations() -> Vec<Operation> {
         )
         .shows(metrics)
         .plain()
-        .answers_with(200, PLAIN, text()),
+        .returns_as::<String>(200, PLAIN),
     ]
 }
 
@@ -70,7 +68,7 @@ async fn readyz(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let deadline = Instant::now() + READY_TIMEOUT;
     let readiness = call.views.system.node_readiness(deadline).await;
     let Some(reason) = readiness.missing() else {
-        return Ok(reply::json(StatusCode::OK, br#"{"ready":true}"#.to_vec()));
+        return Ok(Reply::ok(&NodeReady { ready: true }).into());
     };
     let silent = match readiness {
         Readiness::Silent(groups) => groups,
@@ -83,11 +81,10 @@ async fn readyz(call: HttpCall<'_>) -> Result<Answer, Problem> {
         | Readiness::Deposed
         | Readiness::Leaving => Vec::new(),
     };
-    Ok(reply::object(StatusCode::SERVICE_UNAVAILABLE, |object| {
-        object.boolean("ready", false);
-        object.text("reason", reason);
-        json::array(object.field("groups"), silent, |out, group| {
-            out.extend_from_slice(group.to_string().as_bytes());
-        });
-    }))
+    let reply = Reply::ok(&NodeNotReady {
+        ready: false,
+        reason,
+        groups: silent.iter().map(|group| group.0).collect(),
+    });
+    Ok(reply.with_status(StatusCode::SERVICE_UNAVAILABLE).into())
 }

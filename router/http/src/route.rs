@@ -15,6 +15,7 @@ use crate::handler::Handled;
 use crate::key::percent_decode;
 use crate::openapi::{HandlerSpec, Operation, is_name};
 use crate::problem::{Code, Problem, invalid};
+use crate::query::Query;
 use crate::services::{Service, ServiceEntry, TrafficClass, operations};
 use crate::stream;
 
@@ -32,6 +33,16 @@ const WITH_TRAILING_SLASH: [&str; 6] = [
     "/v1/routes",
     "/v1/splits",
     OPENAPI,
+];
+
+/// The flags that select another read, each with the parameters of that read.
+type ReadFlags = &'static [(&'static str, &'static [&'static str])];
+const KEY_READ_FLAGS: ReadFlags = &[("history", &["limit", "below"])];
+const CONFIG_READ_FLAGS: ReadFlags = &[
+    ("history", &["limit", "before"]),
+    ("policy", &[]),
+    ("schema", &["limit", "after"]),
+    ("watch", &[]),
 ];
 
 pub(crate) struct Route {
@@ -114,6 +125,7 @@ impl RoutingTable {
     pub(crate) fn route(
         &self,
         parts: &Parts,
+        query: &Query,
         select: impl FnOnce(&Parts) -> Option<Mounted>,
     ) -> &Route {
         let path = parts.uri.path();
@@ -127,8 +139,9 @@ impl RoutingTable {
             None => {}
         }
         if path == LISTING.name {
-            let mut pairs = parts.uri.query().unwrap_or_default().split('&');
-            let names_key = pairs.any(|pair| pair.starts_with("key64="))
+            let names_key = query
+                .iter()
+                .any(|it| it.name == "key64" && it.raw.is_some())
                 || [Method::PUT, Method::DELETE].contains(&parts.method);
             return if names_key { &KEY } else { &LISTING };
         }
@@ -214,12 +227,24 @@ impl Route {
                     .is_none_or(|it| it.serving("GET").is_some())
     }
 
+    /// Disables the flags that are off among those that select another read. A write refuses such a flag instead.
+    pub(crate) fn disable_flags(&self, method: &Method, query: &mut Query) {
+        let flags = match self.service {
+            Service::Key if method.is_safe() => KEY_READ_FLAGS,
+            Service::Config if method.is_safe() => CONFIG_READ_FLAGS,
+            _ => return,
+        };
+        for (flag, dependents) in flags {
+            query.disable_if_off(flag, dependents);
+        }
+    }
+
     /// Whether a request selects a stream, a wait or bulk work.
-    pub(crate) fn is_long(&self, parts: &Parts) -> bool {
+    pub(crate) fn is_long(&self, parts: &Parts, query: &Query) -> bool {
         match self.service {
             Service::Key => false,
             Service::Listing => stream::is_requested(&parts.headers),
-            Service::Config => call::has_param(parts, "watch"),
+            Service::Config => query.selects("watch"),
             _ => {
                 let method = parts.method.as_str();
                 let endpoint = self.endpoint(without_slash(parts.uri.path()), method);
@@ -289,10 +314,13 @@ impl Route {
         Ok((serving, values))
     }
 
-    /// Parses the path and the query of a request as its operation declares them, and calls the operation's handler.
+    /// Checks the path and the query of a request against its operation, and calls the operation's handler.
     pub(crate) async fn handle(&'static self, mut call: HttpCall<'_>) -> Handled {
         let (serving, [first, second]) = self.select(call.parts)?;
-        let params = serving.query.as_ref().map(|allowed| call.parse(allowed));
+        let params = serving
+            .query
+            .as_ref()
+            .map(|allowed| call.checked_query(allowed));
         let params = params.transpose()?.unwrap_or_default();
         if serving.query.iter().flatten().any(|it| *it == "timeout") {
             call.deadline = call.deadline_of(&params)?;

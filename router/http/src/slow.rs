@@ -11,7 +11,7 @@ use http::{Method, StatusCode};
 use tokio::time::Instant;
 
 use crate::key;
-use crate::params::form_decode;
+use crate::query::Query;
 use crate::route::{KEY_PREFIX, Route};
 use crate::services::Service;
 
@@ -19,6 +19,7 @@ use crate::services::Service;
 pub(crate) struct SlowRequestGuard<'a> {
     pub(crate) frontend: &'a Frontend,
     pub(crate) parts: &'a Parts,
+    pub(crate) query: &'a Query,
     pub(crate) route: &'static Route,
     pub(crate) started: Instant,
     pub(crate) trace: Option<&'a Trace>,
@@ -80,12 +81,11 @@ impl SlowRequestGuard<'_> {
             };
             return Some(key::percent_decode(key).ok()?.into_owned());
         }
-        self.parts.uri.query()?.split('&').find_map(|pair| {
-            let (name, value) = pair.split_once('=')?;
-            let value = form_decode(value).ok()?;
-            match name {
-                "prefix" | "start" => Some(value.into_owned()),
-                "key64" => Some(key::base64(&value).ok()?.into()),
+        self.query.iter().find_map(|param| {
+            let value = param.raw.and(param.value)?;
+            match param.name {
+                "prefix" | "start" => Some(value.into()),
+                "key64" => Some(key::base64(value).ok()?.into()),
                 _ => None,
             }
         })

@@ -6,10 +6,10 @@ mod reads;
 
 use caucus_access::Frontend;
 use caucus_accounts::ClusterPrivilege;
-use caucus_api::backup::{self, ClusterMetadata};
+use caucus_api::backup;
 use caucus_api::standby::MEDIA_TYPE;
 use caucus_follow::standby::PrimarySource;
-use caucus_follow::{Follower, FollowerSlot, Source as _, SourceError, SourceOptions};
+use caucus_follow::{FollowError, Follower, FollowerSlot, SourceError, SourceOptions};
 use caucus_ring::FormatLevel;
 use http::{HeaderValue, StatusCode};
 use prost::Message;
@@ -42,7 +42,7 @@ fn read_operations() -> Vec<Operation> {
                 text(),
                 "the ID in the last head, which the history must still have",
             )
-            .answers_with(200, media_type, text())
+            .returns_as::<String>(200, media_type)
             .fails(&[Code::StalePlan])
     };
     let head = "Internal: returns a primary's ID and revision to its standby";
@@ -54,7 +54,7 @@ fn read_operations() -> Vec<Operation> {
     vec![
         with_standby(openapi::get("standby_head", "/v1/standby/head", head))
             .handler(reads::head)
-            .answers_with(200, MEDIA_TYPE, text()),
+            .returns_as::<String>(200, MEDIA_TYPE),
         read("standby_keys", "/v1/standby/keys", keys, backup::MEDIA_TYPE)
             .handler(reads::keys)
             .query(&["revision", "from64"])
@@ -105,7 +105,7 @@ fn write_operations() -> Vec<Operation> {
     let step = |id, path, summary| {
         openapi::post(id, path, summary)
             .takes_value()
-            .answers_with(200, MEDIA_TYPE, text())
+            .returns_as::<String>(200, MEDIA_TYPE)
     };
     let retain = "Internal: takes, moves or releases the history hold of a standby";
     let demote = "Internal: stops all writes for the promotion of a standby";
@@ -120,7 +120,7 @@ fn write_operations() -> Vec<Operation> {
                 number(),
                 "the oldest revision to keep; without it, the hold is released",
             )
-            .answers_with(200, MEDIA_TYPE, text())
+            .returns_as::<String>(200, MEDIA_TYPE)
             .fails(&[Code::FutureRevision]),
         step("standby_demote", "/v1/standby/demote", demote)
             .repeated()
@@ -170,8 +170,15 @@ fn encoded(message: &impl Message) -> Answer {
     reply::typed(StatusCode::OK, media_type, message.encode_to_vec())
 }
 
-/// Adds the routing rules of a Caucus source to an empty primary that is about to follow it. A rule takes no revision, but
-/// cannot change once keys exist. Later rules and the splits follow at the promotion.
+/// Returns the problem for a failed read or check of the follower.
+fn problem(error: FollowError) -> Problem {
+    match error {
+        FollowError::Refused(why) => invalid(why),
+        error => Problem::new(Code::Unavailable, error.to_string()),
+    }
+}
+
+/// Adds the routing rules of a Caucus source to an empty primary that is about to follow it.
 pub(crate) async fn copy_rules(
     frontend: &Frontend,
     options: &SourceOptions,
@@ -187,18 +194,8 @@ pub(crate) async fn copy_rules(
     require(frontend, ClusterPrivilege::Admin, deadline).await?;
     let own_id = frontend.map().ok_or_else(no_map)?.cluster_id().short();
     let (source, asked) = (PrimarySource::new(options).map_err(failed)?, Instant::now());
-    source.head(own_id).await.map_err(failed)?;
-    let rules = source.accounts().await.map_err(failed)?.rules.clone();
+    let rules = source.routing_rules(own_id).await.map_err(failed)?;
     // The source's requests have their own timeout.
-    let deadline = deadline + asked.elapsed();
-    // `Follower::start` refuses a cluster with keys, which must stay unchanged.
-    if rules.is_empty() || frontend.first_client_key(b"", deadline).await?.0.is_some() {
-        return Ok(());
-    }
-    let metadata = ClusterMetadata {
-        rules,
-        ..ClusterMetadata::default()
-    };
-    let restored = frontend.restore_metadata((metadata, 0), false, deadline);
-    restored.await.map(drop).map_err(crate::accounts::refused)
+    let adopted = frontend.adopt_rules(rules, deadline + asked.elapsed());
+    adopted.await.map_err(crate::accounts::refused)
 }

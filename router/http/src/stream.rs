@@ -10,6 +10,7 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::holders::has_leased_key;
 use caucus_api::limits::PAGE_KEYS_MAX;
+use caucus_http_types::kv::ListingEnd;
 use caucus_ring::Revision;
 use caucus_router::{Error, Listing, Page};
 use futures::stream::{StreamExt as _, unfold};
@@ -18,7 +19,7 @@ use http::{HeaderMap, HeaderValue, Response};
 use tokio::time::Instant;
 
 use super::call::HttpCall;
-use super::json::{self, ObjectWriter};
+use super::json;
 use super::listing;
 use super::problem::Problem;
 use super::reply;
@@ -35,7 +36,7 @@ pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
 
 /// Starts a stream. An invalid request or a failure of the first page returns an error response instead.
 pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
-    let (frontend, params) = (call.frontend, call.parse(listing::PARAMS)?);
+    let (frontend, params) = (call.frontend, call.checked_query(listing::PARAMS)?);
     let limit_max = usize::MAX >> 1;
     let limit = params.number("limit", 1..=limit_max)?;
     let mut listing = listing::listing(&params, limit_max)?;
@@ -62,6 +63,10 @@ pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem>
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(NDJSON));
     reply::set_revision(headers, revision);
+    if params.wants_global().is_err() {
+        let warning = "the value of `consistency` is unknown, and was treated as `global`";
+        headers.append("caucus-warning", HeaderValue::from_static(warning));
+    }
     Ok(response)
 }
 
@@ -129,14 +134,14 @@ async fn next(state: ListingStep) -> Option<(Bytes, ListingStep)> {
             Some((out.into(), ListingStep::Ask(rest)))
         }
         cut => {
-            let mut end = ObjectWriter::begin(&mut out);
-            end.boolean("end", true);
-            end.number("items", rest.sent as u64);
-            end.number("revision", page.revision.0);
-            if let Some(start) = cut {
-                end.text("cursor", &listing::cursor(rest.listing.revision, &start));
-            }
-            end.end();
+            let end = ListingEnd {
+                end: true,
+                items: rest.sent as u64,
+                revision: page.revision.0,
+                cursor: cut.map(|start| listing::cursor(rest.listing.revision, &start)),
+            };
+            // Writing to a `Vec` cannot fail.
+            let _ = serde_json::to_writer(&mut out, &end);
             out.push(b'\n');
             Some((out.into(), ListingStep::Nothing))
         }

@@ -4,26 +4,23 @@ use std::time::Duration;
 
 use caucus_access::Frontend;
 use caucus_api::limits::TIME_MARKS_MAX;
-use caucus_api::placement::{TimeMark, TimeMarks, TimesQuery};
-use caucus_api::times::check_second;
-use http::StatusCode;
+use caucus_api::placement::{TimeMark, TimesQuery};
+use caucus_http_types::kv as shown;
+use caucus_recipes::undo::{Moment, MomentError, moment_in};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::time::Instant;
 
 use super::call::HttpCall;
 use super::json::ObjectWriter;
-use super::openapi::{self, Operation, fields};
+use super::openapi::{self, Operation};
 use super::problem::{Code, Problem, invalid};
-use super::reply::{self, Answer};
+use super::reply::Reply;
 
 /// The longest wait for optional times, so that a history stays readable while the placement group has no quorum.
 const OPTIONAL_WAIT_MAX: Duration = Duration::from_secs(2);
 
 pub(super) fn operations() -> Vec<Operation> {
-    let mark = fields()
-        .numbers("revision since_s until_s")
-        .named("TimeMark");
     vec![
         openapi::get("list_times", "/v1/times", "Lists when revisions were granted").handler(list)
             .more(
@@ -33,12 +30,11 @@ pub(super) fn operations() -> Vec<Operation> {
             .query(&["after", "limit", "timeout"])
             .param("after", openapi::number(), "only marks above this revision")
             .limit(TIME_MARKS_MAX, "marks")
-            .gives(200, fields().list("marks", mark))
             .fails(&[Code::MixedVersions]),
     ]
 }
 
-async fn list(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn list(call: HttpCall<'_>) -> Result<Reply<shown::TimeMarks>, Problem> {
     let query = TimesQuery {
         after: call
             .params
@@ -52,13 +48,13 @@ async fn list(call: HttpCall<'_>) -> Result<Answer, Problem> {
     };
     let times = call.frontend.list_time_marks(query, call.deadline).await?;
     let times = times.ok_or_else(not_recorded)?;
-    Ok(reply::object(StatusCode::OK, |object| {
-        object.objects("marks", times.marks, |object, mark| {
-            object.number("revision", mark.revision);
-            object.number("since_s", mark.since_s);
-            object.number("until_s", mark.until_s);
-        });
-    }))
+    let marks = times.marks.iter().map(|mark| shown::TimeMark {
+        revision: mark.revision,
+        since_s: mark.since_s,
+        until_s: mark.until_s,
+    });
+    let marks = marks.collect();
+    Ok(Reply::ok(&shown::TimeMarks { marks }))
 }
 
 fn not_recorded() -> Problem {
@@ -67,7 +63,7 @@ fn not_recorded() -> Problem {
 }
 
 /// The times of some revisions, as far as they are known.
-pub(super) struct KnownTimes(Vec<TimeMark>);
+pub(super) struct KnownTimes(pub(super) Vec<TimeMark>);
 
 impl KnownTimes {
     /// Looks up revisions. A failed lookup yields no times.
@@ -103,14 +99,6 @@ impl KnownTimes {
     }
 }
 
-/// The last revision that is known to have been granted by a requested time.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Moment {
-    pub(super) revision: u64,
-    /// The second whose final state the revision has. It precedes the requested one if marks have been merged there.
-    pub(super) second: u64,
-}
-
 /// Converts an RFC 3339 time into a revision.
 pub(super) async fn moment(
     frontend: &Frontend,
@@ -124,35 +112,19 @@ pub(super) async fn moment(
         ..TimesQuery::default()
     };
     let times = frontend.time_marks(query, deadline).await?;
-    moment_in(&times.ok_or_else(not_recorded)?, second)
-}
-
-fn moment_in(times: &TimeMarks, second: u64) -> Result<Moment, Problem> {
-    if second > times.now_s {
-        let now = format(times.now_s);
-        return Err(invalid(format!(
-            "the time is in the future: the cluster's clock shows {now}"
-        )));
-    }
-    let (ended, later) = times
-        .marks
-        .split_at(times.marks.partition_point(|mark| mark.until_s <= second));
-    let Some(last) = ended.last() else {
-        let first = format(later.first().map_or(times.now_s, |first| first.until_s));
-        return Err(invalid(format!(
-            "the cluster has recorded times only since {first}; use a revision"
-        )));
-    };
-    let is_reliable = check_second(&times.marks, second).map_err(|why| invalid(why.to_string()))?;
-    let known_until = match later.first() {
-        None => second,
-        Some(next) if is_reliable && next.since_s <= times.now_s => next.since_s.saturating_sub(1),
-        // The clock has gone backwards, so the next revision can be older than its mark.
-        Some(_) => last.until_s,
-    };
-    Ok(Moment {
-        revision: last.revision,
-        second: known_until.clamp(last.until_s, second),
+    let moment = moment_in(&times.ok_or_else(not_recorded)?, second);
+    moment.map_err(|error| {
+        invalid(match error {
+            MomentError::Future(now) => {
+                let now = format(now);
+                format!("the time is in the future: the cluster's clock shows {now}")
+            }
+            MomentError::Unrecorded(first) => {
+                let first = format(first);
+                format!("the cluster has recorded times only since {first}; use a revision")
+            }
+            MomentError::Ambiguous(why) => why.to_string(),
+        })
     })
 }
 
@@ -180,52 +152,5 @@ mod tests {
         assert_eq!(parse("1970-01-01T01:01:00.5+01:00"), Some(59));
         assert_eq!(parse("1970-01-01 00:01"), None);
         assert_eq!(format(60), "1970-01-01T00:01:00Z");
-    }
-
-    #[test]
-    fn a_time_selects_no_later_revision() {
-        let mark = |revision, since_s, until_s| TimeMark {
-            revision,
-            since_s,
-            until_s,
-        };
-        let marks = vec![mark(3, 0, 10), mark(7, 20, 59), mark(9, 70, 70)];
-        let times = TimeMarks { marks, now_s: 100 };
-        for (requested, revision, second) in [
-            (10, 3, 10),
-            (19, 3, 19),
-            (30, 3, 19),
-            (59, 7, 59),
-            (69, 7, 69),
-            (100, 9, 100),
-        ] {
-            assert_eq!(
-                moment_in(&times, requested),
-                Ok(Moment { revision, second })
-            );
-        }
-        for (requested, cause) in [
-            (9, "only since 1970-01-01T00:00:10Z"),
-            (101, "in the future"),
-        ] {
-            let error = moment_in(&times, requested).unwrap_err().to_string();
-            assert!(error.contains(cause), "{error}");
-        }
-    }
-
-    #[test]
-    fn a_time_after_a_clock_excursion_is_imprecise_or_refused() {
-        const START: u64 = 1_800_000_000;
-        let mark = |revision, since_s: u64, until_s: u64| TimeMark {
-            revision,
-            since_s: START + since_s,
-            until_s: START + until_s,
-        };
-        let (marks, now_s) = (vec![mark(3, 0, 0), mark(4, 900, 900)], START + 60);
-        let mut times = TimeMarks { marks, now_s };
-        assert_eq!(moment_in(&times, START + 30).unwrap().second, START);
-        times.marks.push(mark(9, 20, 901));
-        let error = moment_in(&times, START + 30).unwrap_err().to_string();
-        assert!(error.contains("3, or a revision from 4 to 9"), "{error}");
     }
 }

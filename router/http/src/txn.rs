@@ -13,154 +13,23 @@ use caucus_api::shard::{
     self, Change, Compare, Operation, Place, RangeRead, Remove, Span, Txn, TxnDone,
 };
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
+use caucus_http_types::txn::{
+    self as shown, Is, Txn as TxnBody, TxnCompare, TxnNumber, TxnOperation, TxnPut, TxnSpan,
+};
 use caucus_ring::FormatLevel;
 use caucus_router::{NODE_OF_TREE, Transacted, smallest_key};
-use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use super::batch::{Text, key_of};
-use super::body::{self, or_default};
+use super::batch::key_of;
 use super::call::{HttpCall, TIMEOUT};
 use super::json::{self, ObjectWriter};
 use super::lease;
-use super::openapi::{self, Operation as Route, fields};
+use super::openapi::{self, Operation as Route};
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer};
-use super::value::{self, given};
-use super::{idempotency, kv, media};
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "Txn")]
-struct TxnBody<'a> {
-    #[serde(borrow, default, deserialize_with = "or_default", rename = "if")]
-    compares: Vec<CompareBody<'a>>,
-    #[serde(borrow, default, deserialize_with = "or_default")]
-    then: Vec<OpBody<'a>>,
-    #[serde(borrow, default, deserialize_with = "or_default", rename = "else")]
-    otherwise: Vec<OpBody<'a>>,
-}
-
-/// A single key, or all keys with a prefix.
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(default)]
-#[schemars(rename = "TxnSpan")]
-struct SpanBody<'a> {
-    #[serde(borrow)]
-    key: Option<Text<'a>>,
-    key64: Option<Text<'a>>,
-    prefix: Option<Text<'a>>,
-    /// A `get` reads at this revision. A `delete` requires that none of its keys is newer.
-    revision: Option<i64>,
-    /// Requires that the key is at this revision, or that no key with the prefix is newer.
-    if_revision: Option<i64>,
-    /// Requires that each key has this version.
-    if_version: Option<i64>,
-    /// Requires that no key exists.
-    if_absent: Option<bool>,
-}
-
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schemars(rename = "TxnCompare")]
-struct CompareBody<'a> {
-    key: Option<Text<'a>>,
-    key64: Option<Text<'a>>,
-    prefix: Option<Text<'a>>,
-    #[serde(deserialize_with = "or_default")]
-    is: Is,
-    version: Option<i64>,
-    create_revision: Option<i64>,
-    revision: Option<i64>,
-    number: Option<i64>,
-    count: Option<u64>,
-    #[serde(borrow, deserialize_with = "given")]
-    value: Option<&'a RawValue>,
-    value64: Option<Text<'a>>,
-    content_type: Option<Text<'a>>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema, Default, Clone, Copy)]
-#[schemars(inline)]
-enum Is {
-    #[default]
-    #[serde(rename = "=")]
-    Equal,
-    #[serde(rename = "!=")]
-    NotEqual,
-    #[serde(rename = "<")]
-    Less,
-    #[serde(rename = ">")]
-    Greater,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "lowercase")]
-#[schemars(rename = "TxnOperation")]
-enum OpBody<'a> {
-    Put(#[serde(borrow)] PutBody<'a>),
-    Get(#[serde(borrow)] SpanBody<'a>),
-    Delete(#[serde(borrow)] SpanBody<'a>),
-    Increment(#[serde(borrow)] NumberBody<'a>),
-    Min(#[serde(borrow)] NumberBody<'a>),
-    Max(#[serde(borrow)] NumberBody<'a>),
-    Append(#[serde(borrow)] AppendBody<'a>),
-    Txn(#[serde(borrow)] TxnBody<'a>),
-}
-
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schemars(rename = "TxnPut")]
-struct PutBody<'a> {
-    key: Option<Text<'a>>,
-    key64: Option<Text<'a>>,
-    #[serde(borrow, deserialize_with = "given")]
-    value: Option<&'a RawValue>,
-    value64: Option<Text<'a>>,
-    content_type: Option<Text<'a>>,
-    lease: Option<Text<'a>>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "TxnNumber")]
-struct NumberBody<'a> {
-    #[serde(borrow, default)]
-    key: Option<Text<'a>>,
-    #[serde(borrow, default)]
-    key64: Option<Text<'a>>,
-    by: i64,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "TxnAppend")]
-struct AppendBody<'a> {
-    #[serde(borrow, default)]
-    key: Option<Text<'a>>,
-    #[serde(borrow, default)]
-    key64: Option<Text<'a>>,
-    #[serde(borrow)]
-    text: Text<'a>,
-}
+use super::{body, kv, media, value};
 
 pub(super) fn operations() -> Vec<Route> {
-    let put = fields().key().numbers("revision");
-    let deleted = fields().numbers("deleted");
-    let found = fields().numbers("count").list("items", kv::record());
-    let result = fields()
-        .has("put?", put)
-        .has("delete?", deleted)
-        .has("get?", found)
-        .has("changed?", kv::record())
-        .has("txn?", openapi::refer("TxnBranch"))
-        .named("TxnResult");
-    let branch = || {
-        fields()
-            .booleans("succeeded")
-            .list("results", openapi::refer("TxnResult"))
-    };
-    let done = branch().numbers("revision").booleans("results_forgotten?");
     let summary = "Evaluates compares and executes operations atomically";
     vec![
         openapi::post("transact", "/v1/txn", summary)
@@ -175,8 +44,7 @@ pub(super) fn operations() -> Vec<Route> {
                 ],
             }))
             .named()
-            .gives(200, done.named("TxnDone"))
-            .also([result, branch().named("TxnBranch")])
+            .returns::<shown::TxnDone>(200)
             .fails(&[Code::Impossible, Code::KeyEmpty, Code::KeyTooLong])
             .fails(&[Code::ConditionFailed, Code::Compacted, Code::FutureRevision])
             .fails(&[Code::LeaseNotFound, Code::TooManyOperations]),
@@ -186,7 +54,7 @@ pub(super) fn operations() -> Vec<Route> {
 /// Handles `POST /v1/txn`.
 pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     call.only("POST")?;
-    let timeout = call.parse(TIMEOUT).and_then(|it| call.timeout(&it));
+    let timeout = call.checked_query(TIMEOUT).and_then(|it| call.timeout(&it));
     let timeout = timeout.map_err(Problem::of_write)?;
     let body = call.payload.read().await.map_err(Problem::of_write)?;
     let mut txn = parse(&body).map_err(Problem::of_write)?;
@@ -194,7 +62,7 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
         compare_bytes(&mut txn);
     }
     let smallest = smallest_key(&mut txn);
-    let name = idempotency::name(call.frontend, call.parts, &[b"txn", &smallest], &[&body])?;
+    let name = call.idempotency_key_in(&[b"txn", &smallest], call.params, Some(&body))?;
     let deadline = Instant::now() + timeout;
     let transacted = call.frontend.txn(txn.clone(), name, deadline).await;
     let transacted = transacted.or_else(Transacted::branches_only)?;
@@ -245,7 +113,7 @@ fn txn_of(parsed: TxnBody<'_>, body: &Bytes, count: &mut usize) -> Result<Txn, P
         .map(|compare| compare_of(compare, body));
     let compares = compares.collect::<Result<Vec<_>, _>>()?;
     *count += compares.len();
-    let mut branch = |operations: Vec<OpBody<'_>>| {
+    let mut branch = |operations: Vec<TxnOperation<'_>>| {
         let mut conditions = Vec::new();
         let operations = operations.into_iter();
         let operations = operations.map(|op| op_of(op, body, count, &mut conditions));
@@ -270,7 +138,7 @@ fn txn_of(parsed: TxnBody<'_>, body: &Bytes, count: &mut usize) -> Result<Txn, P
     })
 }
 
-fn span_of(span: SpanBody<'_>, body: &Bytes) -> Result<Span, Problem> {
+fn span_of(span: TxnSpan<'_>, body: &Bytes) -> Result<Span, Problem> {
     let Some(prefix) = span.prefix else {
         return Ok(Span {
             start: key_of(span.key, span.key64, body)?,
@@ -283,7 +151,7 @@ fn span_of(span: SpanBody<'_>, body: &Bytes) -> Result<Span, Problem> {
             "`key` and `prefix` are mutually exclusive",
         ));
     }
-    let start = prefix.bytes(body);
+    let start = value::bytes(prefix, body);
     Ok(Span {
         end: prefix_end(&start).unwrap_or_default(),
         start,
@@ -292,16 +160,17 @@ fn span_of(span: SpanBody<'_>, body: &Bytes) -> Result<Span, Problem> {
     })
 }
 
-fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem> {
+fn compare_of(compare: TxnCompare<'_>, body: &Bytes) -> Result<Compare, Problem> {
     let span = span_of(
-        SpanBody {
+        TxnSpan {
             key: compare.key,
             key64: compare.key64,
             prefix: compare.prefix,
-            ..SpanBody::default()
+            ..TxnSpan::default()
         },
         body,
     )?;
+    let is = compare.is.unwrap_or(Is::Equal);
     let targets = [
         compare.version.map(Target::Version),
         compare.create_revision.map(Target::CreateRevision),
@@ -311,11 +180,11 @@ fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem
     ];
     let mut targets: Vec<Target> = targets.into_iter().flatten().collect();
     // If another target is given, `null` means that `value` is omitted.
-    let value = compare.value;
+    let value = compare.value.as_deref();
     let value = value.filter(|value| targets.is_empty() || value.get() != "null");
     if value.is_some() || compare.value64.is_some() {
         let named = compare.content_type.as_ref().map(|text| &*text.0);
-        let is_exact = compare.value64.is_some() || matches!(compare.is, Is::Less | Is::Greater);
+        let is_exact = compare.value64.is_some() || matches!(is, Is::Less | Is::Greater);
         let (value, content_type) = value::of((value, compare.value64), named, body)?;
         let is_json = !is_exact && media::kind(content_type) == media::MediaKind::Json;
         targets.push(match is_json {
@@ -329,7 +198,7 @@ fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem
             "a compare needs exactly one of version, revision, create_revision, number, count and value",
         ));
     };
-    let relation = match compare.is {
+    let relation = match is {
         Is::Equal => Relation::Equal,
         Is::NotEqual => Relation::NotEqual,
         Is::Less => Relation::Less,
@@ -344,7 +213,7 @@ fn compare_of(compare: CompareBody<'_>, body: &Bytes) -> Result<Compare, Problem
 
 /// Returns the span of an operation, and adds the operation's conditions to those of its branch.
 fn conditional_span(
-    given: SpanBody<'_>,
+    given: TxnSpan<'_>,
     body: &Bytes,
     conditions: &mut Vec<Compare>,
 ) -> Result<Span, Problem> {
@@ -371,15 +240,15 @@ fn conditional_span(
 }
 
 fn op_of(
-    op: OpBody<'_>,
+    op: TxnOperation<'_>,
     body: &Bytes,
     count: &mut usize,
     conditions: &mut Vec<Compare>,
 ) -> Result<Operation, Problem> {
     *count += 1;
     let kind = match op {
-        OpBody::Put(put) => TxnOp::Place(place_of(put, body)?),
-        OpBody::Get(mut span) => {
+        TxnOperation::Put(put) => TxnOp::Place(place_of(put, body)?),
+        TxnOperation::Get(mut span) => {
             let revision = span.revision.take().unwrap_or(0);
             TxnOp::Range(RangeRead {
                 span: Some(conditional_span(span, body, conditions)?),
@@ -387,24 +256,24 @@ fn op_of(
                 ..RangeRead::default()
             })
         }
-        OpBody::Delete(span) => TxnOp::Remove(Remove {
+        TxnOperation::Delete(span) => TxnOp::Remove(Remove {
             span: Some(conditional_span(span, body, conditions)?),
             ..Remove::default()
         }),
-        OpBody::Increment(change) => number_of(change, By::Add, body)?,
-        OpBody::Min(change) => number_of(change, By::Min, body)?,
-        OpBody::Max(change) => number_of(change, By::Max, body)?,
-        OpBody::Append(append) => TxnOp::Change(Change {
+        TxnOperation::Increment(change) => number_of(change, By::Add, body)?,
+        TxnOperation::Min(change) => number_of(change, By::Min, body)?,
+        TxnOperation::Max(change) => number_of(change, By::Max, body)?,
+        TxnOperation::Append(append) => TxnOp::Change(Change {
             key: key_of(append.key, append.key64, body)?,
             previous: false,
-            by: Some(By::Append(append.text.bytes(body))),
+            by: Some(By::Append(value::bytes(append.text, body))),
         }),
-        OpBody::Txn(inner) => TxnOp::Txn(txn_of(inner, body, count)?),
+        TxnOperation::Txn(inner) => TxnOp::Txn(txn_of(inner, body, count)?),
     };
     Ok(kind.into())
 }
 
-fn number_of(change: NumberBody<'_>, by: fn(i64) -> By, body: &Bytes) -> Result<TxnOp, Problem> {
+fn number_of(change: TxnNumber<'_>, by: fn(i64) -> By, body: &Bytes) -> Result<TxnOp, Problem> {
     Ok(TxnOp::Change(Change {
         key: key_of(change.key, change.key64, body)?,
         previous: false,
@@ -412,10 +281,10 @@ fn number_of(change: NumberBody<'_>, by: fn(i64) -> By, body: &Bytes) -> Result<
     }))
 }
 
-fn place_of(put: PutBody<'_>, body: &Bytes) -> Result<Place, Problem> {
+fn place_of(put: TxnPut<'_>, body: &Bytes) -> Result<Place, Problem> {
     let key = key_of(put.key, put.key64, body)?;
     let named = put.content_type.as_ref().map(|text| &*text.0);
-    let (value, content_type) = value::of((put.value, put.value64), named, body)?;
+    let (value, content_type) = value::of((put.value.as_deref(), put.value64), named, body)?;
     let lease = put.lease.as_ref().map(|text| lease::id(&text.0));
     Ok(Place {
         key,
@@ -541,17 +410,51 @@ fn write_answer(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::round_trip::{items, parsed};
 
     #[test]
     fn earlier_format_levels_compare_json_as_bytes() {
-        let parsed = |value: &str| {
+        let txn = |value: &str| {
             let compares = format!(r#""if": [{{"key": "a", {value}}}]"#);
             let body = format!(r#"{{{compares}, "else": [{{"txn": {{{compares}}}}}]}}"#);
             parse(&Bytes::from(body)).expect("a transaction")
         };
-        let (mut json, bytes) = (parsed(r#""value": {}"#), parsed(r#""value64": "e30=""#));
+        let (mut json, bytes) = (txn(r#""value": {}"#), txn(r#""value64": "e30=""#));
         assert_ne!(json, bytes);
         compare_bytes(&mut json);
         assert_eq!(json, bytes);
+    }
+
+    #[test]
+    fn results_match_their_type() {
+        let body = r#"{"then": [{"put": {"key": "a", "value": 1}}, {"delete": {"key": "b"}},
+            {"txn": {"else": [{"get": {"prefix": ""}}, {"increment": {"key": "c", "by": 1}}]}}]}"#;
+        let txn = parse(&Bytes::from(body)).expect("a transaction");
+        let answers = [
+            TxnOpAnswer::Placed(shard::Placed::default()),
+            TxnOpAnswer::Removed(shard::Removed::default()),
+            TxnOpAnswer::Ranged(shard::Ranged {
+                items: items(),
+                ..shard::Ranged::default()
+            }),
+            TxnOpAnswer::Changed(shard::Changed {
+                record: items().remove(0).record,
+                previous: None,
+            }),
+        ];
+        let answers = answers.map(|it| shard::Answer { answer: Some(it) });
+        for (answers, forgotten) in [(Vec::from(answers), false), (Vec::new(), true)] {
+            let done = TxnDone {
+                path: vec![true, false],
+                answers,
+                forgotten,
+                ..TxnDone::default()
+            };
+            let mut out = Vec::new();
+            json::object(&mut out, |object| write_done(object, &txn, &done));
+            let results = parsed::<shown::TxnDone>(&out).results;
+            let nested = results[2].txn.as_ref().expect("a nested transaction");
+            assert_eq!(nested.results[1].changed.is_none(), forgotten);
+        }
     }
 }

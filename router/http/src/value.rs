@@ -1,18 +1,20 @@
 //! Values in JSON bodies: `value` or `value64`, with a `content_type`.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
-use serde::de::{Deserialize, Deserializer};
+use caucus_http_types::Text;
 use serde_json::value::RawValue;
 
-use super::batch::Text;
 use super::problem::{Code, Problem};
 use super::{key, media};
 
-/// Deserializes `null` as a value rather than as `None`; use it as `deserialize_with` together with `default`.
-pub(crate) fn given<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<&'de RawValue>, D::Error> {
-    <&RawValue>::deserialize(deserializer).map(Some)
+/// Converts a string to `Bytes`. A borrowed string shares `body`, the buffer that it was parsed from.
+pub(crate) fn bytes(text: Text<'_>, body: &Bytes) -> Bytes {
+    match text.0 {
+        Cow::Borrowed(text) => body.slice_ref(text.as_bytes()),
+        Cow::Owned(text) => Bytes::from(text.into_bytes()),
+    }
 }
 
 /// Returns the value in a body and its media type. A string is text unless its type is JSON. Any other value is JSON
@@ -60,13 +62,15 @@ fn json<'a>(
     })?;
     let content_type = named.unwrap_or(media::TEXT);
     Ok((
-        media::checked(content_type, text.bytes(body))?,
+        media::checked(content_type, bytes(text, body))?,
         content_type,
     ))
 }
 
 #[cfg(test)]
 mod tests {
+    use caucus_http_types::given;
+
     use super::*;
 
     #[derive(serde::Deserialize)]

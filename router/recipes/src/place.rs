@@ -31,7 +31,7 @@ fn push_segment(out: &mut String, name: &str) {
 
 /// Decodes the name in a directory. Returns `None` if [`directory`] never produces this segment, so that no two
 /// directories yield the same name.
-pub fn name_of_segment(segment: &str) -> Option<String> {
+pub(crate) fn name_of_segment(segment: &str) -> Option<String> {
     let name = segment.replace("%2F", "/").replace("%25", "%");
     let mut encoded = String::with_capacity(segment.len());
     push_segment(&mut encoded, &name);

@@ -7,9 +7,8 @@ use serde_json::value::RawValue;
 
 /// JSON preserved exactly as written, including number precision and field order. Two values are equal only if their
 /// text is identical.
-#[derive(Clone, Serialize, Deserialize, schemars::JsonSchema)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(transparent)]
-#[schemars(inline)]
 pub struct Written(Box<RawValue>);
 
 impl Written {

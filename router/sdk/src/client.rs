@@ -6,14 +6,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_http_types::kv::{Record, WasDeleted, WasPut};
+use caucus_http_types::leases::LeaseGrant;
 use caucus_sync::Backoff;
 use caucus_tls::ClientFiles;
 use hyper::Method;
 use hyper::header::{CONTENT_TYPE, HeaderName};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
 use crate::endpoints::{Ask, BadEndpoint, Endpoints, Error, Problem, none_if};
+use crate::lease::requested_ttl;
 use crate::{Campaign, Lease, LockRequest, SharedConsumer, Watch, clock, key_path};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -77,15 +81,11 @@ impl Client {
     /// Returns a key's record in the API's JSON form, or `None` if the key does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Value>, Error> {
         let request = Ask::new(Method::GET, key_path(key)).for_key(key);
-        let Some(record) = none_if(
-            "key_not_found",
-            self.endpoints.send_for_json(&request).await,
-        )?
-        else {
+        let Some(body) = none_if("key_not_found", self.endpoints.send(&request).await)? else {
             return Ok(None);
         };
-        self.endpoints.field::<u64>(&record, "revision")?;
-        Ok(Some(record))
+        self.endpoints.read::<Record>(&body)?;
+        self.endpoints.read(&body).map(Some)
     }
 
     /// Returns a key's value as the exact bytes that were written, or `None` if the key does not exist.
@@ -123,15 +123,15 @@ impl Client {
                 retryable: false,
             })
         });
-        let done = self.once(request?).await?;
-        self.endpoints.field(&done, "revision")
+        let done: WasPut = self.endpoints.send_for(&self.named(request?)).await?;
+        Ok(done.revision)
     }
 
     /// Deletes a key and returns whether it existed.
     pub async fn delete(&self, key: &str) -> Result<bool, Error> {
         let request = Ask::new(Method::DELETE, key_path(key)).for_key(key);
-        let done = self.once(request).await?;
-        Ok(self.endpoints.field::<u64>(&done, "deleted")? > 0)
+        let done: WasDeleted = self.endpoints.send_for(&self.named(request)).await?;
+        Ok(done.deleted > 0)
     }
 
     /// Executes a transaction in the format of `/v1/txn`. If the response has `results_forgotten`, the transaction
@@ -145,9 +145,13 @@ impl Client {
     /// Grants a lease and keeps it alive. `ttl` is truncated to whole seconds, with a minimum of one.
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         let sent = clock::now();
-        let body = json!({ "ttl": ttl.as_secs().max(1) });
+        let body = LeaseGrant {
+            ttl: requested_ttl(ttl.as_secs().max(1)),
+            lease: None,
+        };
         let request = Ask::post("/v1/leases".to_owned(), &body);
-        let granted = self.once(request.with_replaceable_key()).await?;
+        let request = self.named(request.with_replaceable_key());
+        let granted = self.endpoints.send_for(&request).await?;
         Lease::begin(self.clone(), &granted, sent).await
     }
 
@@ -210,11 +214,11 @@ impl Client {
 
     /// Waits up to `wait` for a lock or a leadership. A client whose connection breaks loses its position, so it
     /// re-enters at the end of the queue and keeps waiting. The same happens after each [`WAIT_MAX`].
-    pub(crate) async fn turn(
+    pub(crate) async fn turn<T: DeserializeOwned>(
         &self,
         wait: Duration,
         make_request: impl Fn(Duration) -> Ask,
-    ) -> Result<Value, Error> {
+    ) -> Result<T, Error> {
         let started = tokio::time::Instant::now();
         let mut immediate_requests = 0;
         loop {
@@ -263,6 +267,7 @@ fn within_limit(body: Bytes) -> Result<Bytes, Error> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
@@ -335,7 +340,7 @@ mod tests {
         for (call, error) in errors.into_iter().enumerate() {
             let text = error.map(|error| error.to_string());
             assert!(
-                text.is_some_and(|text| text.contains("no valid field")),
+                text.is_some_and(|text| text.contains(" field `")),
                 "call {call}"
             );
         }

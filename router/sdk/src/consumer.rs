@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use caucus_http_types::topics::{ConsumerAck, ConsumerFetch, FetchedMessages, Message};
 use hyper::header::HeaderName;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{Ask, Client, Error, encoded};
 
@@ -25,6 +26,7 @@ pub struct DeliveredMessage {
     pub deliveries: u32,
     /// The message in the API's JSON form.
     pub message: Value,
+    generation: u64,
 }
 
 impl SharedConsumer {
@@ -43,28 +45,36 @@ impl SharedConsumer {
         count: usize,
         visible: Duration,
     ) -> Result<Vec<DeliveredMessage>, Error> {
-        let body = json!({"member": self.member, "count": count, "visible": visible.as_secs_f64()});
+        let body = ConsumerFetch {
+            member: self.member.clone(),
+            count: Some(count),
+            visible: Some(visible.as_secs_f64()),
+            wait: 0.0,
+        };
         let request = Ask::post(format!("{}/fetch", self.path), &body).repeatable();
         let endpoints = self.client.endpoints();
-        let page = endpoints.send_for_json(&request).await?;
-        let delivery = |message: Value| {
-            Ok(DeliveredMessage {
-                offset: endpoints.field(&message, "offset")?,
-                deliveries: endpoints.field(&page, "times")?,
-                message,
-            })
+        let response = endpoints.send(&request).await?;
+        let page: FetchedMessages = endpoints.read(&response)?;
+        let verbatim: FetchedMessages<Value> = endpoints.read(&response)?;
+        let delivery = |(fields, message): (&Message, Value)| DeliveredMessage {
+            offset: fields.offset,
+            deliveries: page.times,
+            message,
+            generation: fields.generation,
         };
-        let messages: Vec<Value> = endpoints.field(&page, "messages")?;
-        messages.into_iter().map(delivery).collect()
+        let messages = page.messages.iter().zip(verbatim.messages);
+        Ok(messages.map(delivery).collect())
     }
 
     /// Acknowledges a message, so that no member receives it again.
     pub async fn ack(&self, delivery: &DeliveredMessage) -> Result<(), Error> {
-        let body = json!({ "offset": delivery.offset });
-        let generation = delivery.message["generation"].as_u64().unwrap_or(0);
+        let body = ConsumerAck {
+            offset: Some(delivery.offset),
+            ..ConsumerAck::default()
+        };
         let header = HeaderName::from_static("caucus-generation");
         let request = Ask::post(format!("{}/ack", self.path), &body).repeatable();
-        let request = request.own_header(header, &generation.to_string());
+        let request = request.own_header(header, &delivery.generation.to_string());
         self.client.endpoints().send(&request).await.map(drop)
     }
 }

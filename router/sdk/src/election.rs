@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use caucus_http_types::elections::{self, Candidacy, Elected};
 use hyper::Method;
-use serde::Serialize;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::endpoints::{Ask, Error, none_if};
-use crate::hold::{GuardOptions, HoldGuard};
+use crate::hold::{Acquisition, GuardOptions, HoldGuard};
+use crate::lease::requested_ttl;
 use crate::{Client, Lease, encoded};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
@@ -22,21 +23,6 @@ pub struct Campaign {
     guard: GuardOptions,
     wait: Duration,
     value: Box<RawValue>,
-}
-
-#[derive(Serialize)]
-struct CampaignBody<'a> {
-    ttl: u64,
-    wait: f64,
-    value: &'a RawValue,
-}
-
-/// The body of a proclaim request: the leader's identity and its new value.
-#[derive(Serialize)]
-struct Proclamation<'a> {
-    key: &'a str,
-    token: u64,
-    value: &'a RawValue,
 }
 
 impl Campaign {
@@ -90,16 +76,29 @@ impl Campaign {
     /// Waits until this candidate is the leader.
     pub async fn lead(self) -> Result<Leadership, Error> {
         let make_request = |left: Duration| {
-            let body = CampaignBody {
-                ttl: self.guard.lease_ttl_s(),
-                wait: left.as_secs_f64(),
-                value: &self.value,
+            let body = elections::Campaign {
+                ttl: Some(requested_ttl(self.guard.lease_ttl_s())),
+                wait: Some(left.as_secs_f64()),
+                value: Some(&self.value),
+                lease: None,
             };
             Ask::post(format!("{}/campaign", self.path), &body)
         };
-        let resign = format!("{}/resign", self.path);
+        let accept = |Elected { holder, ttl }| {
+            let body = Candidacy {
+                key: holder.key.clone(),
+                token: holder.token,
+                value: None,
+            };
+            let release = Ask::post(format!("{}/resign", self.path), &body);
+            Acquisition {
+                holder,
+                ttl_s: ttl,
+                release,
+            }
+        };
         let hold =
-            HoldGuard::take(self.client, self.guard, self.wait, make_request, resign).await?;
+            HoldGuard::take(self.client, self.guard, self.wait, make_request, accept).await?;
         let path = self.path;
         Ok(Leadership { hold, path })
     }
@@ -148,10 +147,10 @@ impl Leadership {
 
     /// Like `proclaim`, with raw JSON that keeps its exact numbers and key order.
     pub async fn proclaim_as_written(&self, value: &RawValue) -> Result<(), Error> {
-        let body = Proclamation {
-            key: self.key(),
+        let body = Candidacy {
+            key: self.key().to_owned(),
             token: self.token(),
-            value,
+            value: Some(value),
         };
         let request = Ask::post(format!("{}/proclaim", self.path), &body);
         self.hold.client.once(request).await.map(drop)

@@ -462,7 +462,13 @@ impl Endpoints {
         self.read(&self.send(request).await?)
     }
 
-    pub(crate) fn read<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {
+    /// Like [`Endpoints::send`], but parses the response as a `T`.
+    pub async fn send_for<T: DeserializeOwned>(&self, request: &Ask) -> Result<T, Error> {
+        self.read(&self.send(request).await?)
+    }
+
+    /// Parses the body of a response.
+    pub fn read<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {
         let body = if body.is_empty() { b"null" } else { body };
         serde_json::from_slice(body).map_err(|error| {
             let reason = format!("the response is not valid JSON: {error}");

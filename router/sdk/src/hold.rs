@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use caucus_http_types::accounts::Auth;
+use caucus_http_types::kv::Record;
+use caucus_http_types::locks::Holder;
 use hyper::Method;
+use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::endpoints::ROUND_BACKOFF;
-use crate::{Ask, Client, Error, Lease, ResumingStream, clock, encoded};
+use crate::{Ask, Client, Error, Lease, ResumingStream, clock, encoded, key_path};
 
 /// The longest TTL. The value repeats `caucus_api::limits::LEASE_TTL_S_MAX`.
 const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
@@ -47,6 +51,15 @@ impl GuardOptions {
     }
 }
 
+/// The result of a successful acquire or campaign.
+pub(crate) struct Acquisition {
+    pub(crate) holder: Holder,
+    /// The TTL of the lease, if the response names it.
+    pub(crate) ttl_s: Option<u64>,
+    /// The request that ends the hold.
+    pub(crate) release: Ask,
+}
+
 /// A lock or a leadership, with the lease that backs it.
 #[derive(Debug)]
 pub(crate) struct HoldGuard {
@@ -58,24 +71,28 @@ pub(crate) struct HoldGuard {
 }
 
 impl HoldGuard {
-    /// Waits up to `wait` for the hold, and then keeps its lease alive. `request` receives the remaining wait.
-    pub(crate) async fn take(
+    /// Waits up to `wait` for the hold, and then keeps its lease alive. `request` receives the remaining wait, and
+    /// `accept` receives the response.
+    pub(crate) async fn take<T: DeserializeOwned>(
         client: Client,
         options: GuardOptions,
         wait: Duration,
         request: impl Fn(Duration) -> Ask,
-        release_path: String,
+        accept: impl Fn(T) -> Acquisition,
     ) -> Result<HoldGuard, Error> {
         let (started, mut backoff) = (Instant::now(), ROUND_BACKOFF);
         loop {
             let (sent, left) = (clock::now(), wait.saturating_sub(started.elapsed()));
-            let held = client.turn(left, &request).await?;
-            let token = client.endpoints().field(&held, "token")?;
-            let key: String = client.endpoints().field(&held, "key")?;
-            let release = Ask::post(release_path.clone(), &held);
+            let Acquisition {
+                holder,
+                ttl_s,
+                release,
+            } = accept(client.turn(left, &request).await?);
+            let Holder { key, token, lease } = holder;
+            let ttl_s = ttl_s.unwrap_or(options.lease_ttl_s());
             let deleted = key_deleted(client.clone(), key.clone(), token, options);
             let delay = Duration::from_secs(options.delay_s());
-            match Lease::begin_until(client.clone(), &held, sent, delay, deleted).await {
+            match Lease::begin_until(client.clone(), &lease, ttl_s, sent, delay, deleted).await {
                 Ok(lease) => {
                     return Ok(HoldGuard {
                         client,
@@ -109,12 +126,14 @@ impl HoldGuard {
 /// Only a read decides. The watch triggers an early read, so a refused or stalled watch only delays the detection.
 async fn key_deleted(client: Client, key: String, token: u64, options: GuardOptions) {
     let (interval, changed) = (Duration::from_secs(options.ttl_s()) / 3, Notify::new());
+    let read = Ask::new(Method::GET, key_path(&key)).for_key(&key);
     let check = async {
         loop {
             _ = timeout(interval, changed.notified()).await;
-            match client.get(&key).await {
-                Ok(Some(record)) if record["create_revision"] == token => {}
+            match client.endpoints().send_for::<Record>(&read).await {
+                Ok(record) if record.create_revision == token => {}
                 Ok(_) => return,
+                Err(error) if error.code() == Some("key_not_found") => return,
                 Err(error) if error.code() == Some("limit_reached") => sleep(interval).await,
                 // The lease's deadline covers an unavailable cluster.
                 Err(_) => {}
@@ -132,8 +151,8 @@ async fn monitor(client: &Client, key: &str, changed: &Notify) {
     let endpoints = client.endpoints();
     // The program may need all the watches that a role allows. Nodes before 0.5.0 do not report whether a limit exists.
     let auth = Ask::new(Method::GET, "/v1/auth".to_owned());
-    let auth = endpoints.send_for_json(&auth).await;
-    if auth.is_ok_and(|auth| auth["enabled"] == false || auth["unlimited_watches"] == true) {
+    let auth = endpoints.send_for::<Auth>(&auth).await;
+    if auth.is_ok_and(|auth| !auth.enabled || auth.unlimited_watches == Some(true)) {
         // Each connection starts with the current state, so it needs no history.
         let path = format!("/v1/watch?key={}&keys_only=true&initial=true", encoded(key));
         let mut stream = ResumingStream::new(endpoints.clone(), path, false);

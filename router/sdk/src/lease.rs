@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use caucus_http_types::leases::LeaseGranted;
 use hyper::Method;
-use serde_json::Value;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -44,12 +44,13 @@ impl Lease {
     /// Starts keeping a granted lease alive. `sent` is the time at which the grant request was sent.
     pub(crate) async fn begin(
         client: Client,
-        granted: &Value,
+        granted: &LeaseGranted,
         sent: Duration,
     ) -> Result<Lease, Error> {
         Lease::begin_until(
             client,
-            granted,
+            &granted.lease,
+            granted.ttl,
             sent,
             Duration::ZERO,
             std::future::pending(),
@@ -60,14 +61,14 @@ impl Lease {
     /// Like `begin`. The lease counts as lost `delay` before it can expire, or when `lost` completes.
     pub(crate) async fn begin_until(
         client: Client,
-        granted: &Value,
+        id: &str,
+        ttl_s: u64,
         mut sent: Duration,
         delay: Duration,
         lost: impl Future<Output = ()> + Send + 'static,
     ) -> Result<Lease, Error> {
-        let id: Arc<str> = client.endpoints().field::<String>(granted, "lease")?.into();
-        let ttl = Duration::from_secs(client.endpoints().field(granted, "ttl")?);
-        let ttl = ttl.saturating_sub(delay);
+        let id: Arc<str> = id.into();
+        let ttl = Duration::from_secs(ttl_s).saturating_sub(delay);
         // After a wait or a failover little of the TTL is known to remain, so a keepalive comes first.
         if now() > sent + ttl / 3 {
             let endpoints = client.endpoints();
@@ -140,6 +141,11 @@ impl Drop for Lease {
     fn drop(&mut self) {
         self.keeper.abort();
     }
+}
+
+/// Returns a TTL as a request carries it. The server rejects an excessive one, and names the limit.
+pub(crate) fn requested_ttl(ttl_s: u64) -> i64 {
+    i64::try_from(ttl_s).unwrap_or(i64::MAX)
 }
 
 /// Renews a lease, and returns when it is lost.

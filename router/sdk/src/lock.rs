@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use caucus_http_types::locks::{LockAcquire, LockAcquired, LockHeld, RequestedLockKind};
 
 use crate::endpoints::{Ask, Error};
-use crate::hold::{GuardOptions, HoldGuard};
+use crate::hold::{Acquisition, GuardOptions, HoldGuard};
+use crate::lease::requested_ttl;
 use crate::{Client, Lease, encoded};
 
 /// The default TTL of a lock.
@@ -18,7 +19,7 @@ pub struct LockRequest {
     client: Client,
     name: String,
     guard: GuardOptions,
-    body: Value,
+    body: LockAcquire,
     wait: Duration,
 }
 
@@ -28,7 +29,7 @@ impl LockRequest {
             client,
             name: name.to_owned(),
             guard: GuardOptions::new(TTL_DEFAULT),
-            body: json!({}),
+            body: LockAcquire::default(),
             wait: Duration::ZERO,
         }
     }
@@ -61,42 +62,51 @@ impl LockRequest {
 
     /// Sets a description of the holder.
     pub fn owner(mut self, owner: &str) -> LockRequest {
-        self.body["owner"] = owner.into();
+        self.body.owner = owner.into();
         self
     }
 
     /// Requests a read lock, which is shared with other readers.
     pub fn read(mut self) -> LockRequest {
-        self.body["kind"] = "read".into();
+        self.body.kind = RequestedLockKind::Read;
         self
     }
 
     /// Requests a write lock, which excludes readers and other writers.
     pub fn write(mut self) -> LockRequest {
-        self.body["kind"] = "write".into();
+        self.body.kind = RequestedLockKind::Write;
         self
     }
 
     /// Requests one permit of a semaphore with `permits` permits.
     pub fn semaphore(mut self, permits: u32) -> LockRequest {
-        self.body["kind"] = "semaphore".into();
-        self.body["permits"] = permits.into();
+        self.body.kind = RequestedLockKind::Semaphore;
+        self.body.permits = Some(permits);
         self
     }
 
     /// Acquires the lock. Fails with `not_acquired` if other clients hold it for the whole wait.
     pub async fn acquire(self) -> Result<Lock, Error> {
-        let mut body = self.body;
-        body["ttl"] = self.guard.lease_ttl_s().into();
         let path = format!("/v1/locks/{}", encoded(&self.name));
         let make_request = |left: Duration| {
-            let mut body = body.clone();
-            body["wait"] = left.as_secs_f64().into();
+            let body = LockAcquire {
+                ttl: Some(requested_ttl(self.guard.lease_ttl_s())),
+                wait: left.as_secs_f64(),
+                ..self.body.clone()
+            };
             Ask::post(format!("{path}/acquire"), &body)
         };
-        let release = format!("{path}/release");
+        let accept = |LockAcquired { holder, ttl, .. }| {
+            let (key, token) = (holder.key.clone(), holder.token);
+            let release = Ask::post(format!("{path}/release"), &LockHeld { key, token });
+            Acquisition {
+                holder,
+                ttl_s: ttl,
+                release,
+            }
+        };
         let hold =
-            HoldGuard::take(self.client, self.guard, self.wait, make_request, release).await?;
+            HoldGuard::take(self.client, self.guard, self.wait, make_request, accept).await?;
         Ok(Lock { hold })
     }
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use caucus_http_types::problem::{Alive, End, MessageHead};
 use hyper::header::HeaderName;
-use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::endpoints::{Ask, EndpointFailure, Endpoints, Error, RetryState};
@@ -13,25 +13,6 @@ use crate::lines::{Lines, SILENCE_MAX};
 const REVISION_BYTES_MAX: usize = 512 << 20;
 /// The start of the last field of a `changes` message.
 const CHANGES: &[u8] = b"\"changes\":[";
-
-/// The fields that control a stream. The parser skips all values, however deeply they are nested.
-#[derive(Debug, Deserialize)]
-pub(crate) struct MessageHead {
-    pub(crate) event: String,
-    pub(crate) revision: Option<u64>,
-    pub(crate) offset: Option<u64>,
-    pub(crate) first: Option<u64>,
-    pub(crate) generation: Option<u64>,
-    #[serde(default)]
-    more: bool,
-}
-
-/// The position in a heartbeat. The ID -1 of a topic does not parse, because the request already selects that start.
-#[derive(Deserialize)]
-struct HeartbeatPosition {
-    id: u64,
-    generation: Option<u64>,
-}
 
 /// A stream of JSON lines that retries transient failures without a time limit.
 #[derive(Debug)]
@@ -144,15 +125,17 @@ impl ResumingStream {
                 head.map_err(|why| lines.cut(format!("a message is not valid JSON: {why}")))?;
             match head.event.as_str() {
                 "alive" => {
+                    // The ID -1 of a topic is no position, because the request already selects that start.
                     if self.resumes_at_heartbeats
-                        && let Ok(position) = serde_json::from_slice::<HeartbeatPosition>(&line)
+                        && let Ok(alive) = serde_json::from_slice::<Alive>(&line)
+                        && let Some(id) = alive.id.and_then(|id| u64::try_from(id).ok())
                     {
-                        (self.last, self.generation) = (Some(position.id), position.generation);
+                        (self.last, self.generation) = (Some(id), alive.generation);
                     }
                 }
                 "end" => {
-                    let problem = serde_json::from_slice(&line).unwrap_or_default();
-                    return Err(Error::Refused(problem).into());
+                    let end: End = serde_json::from_slice(&line).unwrap_or_default();
+                    return Err(Error::Refused(end.problem.into()).into());
                 }
                 "changes" if head.more || !self.fragments.is_empty() => {
                     if let Some(whole) = join(&mut self.fragments, &line, head.more)? {

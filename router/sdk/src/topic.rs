@@ -2,21 +2,12 @@
 
 use std::sync::Arc;
 
+use caucus_http_types::topics::{Topic, TopicEvent, TopicGap};
 use hyper::Method;
-use serde::Deserialize;
-use serde_json::json;
 
 use crate::encoded;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::stream::ResumingStream;
-
-#[derive(Deserialize)]
-struct TopicOffsets {
-    first: u64,
-    next: u64,
-    /// Releases up to 0.4.0 report no generation.
-    generation: Option<u64>,
-}
 
 /// The events of a topic as JSON lines: each `message` once and in order, and `gone` for a gap.
 #[derive(Debug)]
@@ -110,8 +101,13 @@ impl TopicStream {
             return Err(error);
         }
         self.resume_after(first - 1);
-        let gone = json!({ "event": "gone", "from": from, "first": first });
-        Ok(gone.to_string().into_bytes())
+        let gone = TopicEvent::Gone(TopicGap {
+            from,
+            first,
+            generation: None,
+            recreated: None,
+        });
+        Ok(serde_json::to_vec(&gone).expect("the event serializes to JSON"))
     }
 
     fn resume_after(&mut self, last: u64) {
@@ -124,7 +120,7 @@ fn path_of(topic: &str) -> String {
     format!("/v1/topics/{}", encoded(topic))
 }
 
-async fn offsets(endpoints: &Endpoints, path: &str) -> Result<TopicOffsets, Error> {
+async fn offsets(endpoints: &Endpoints, path: &str) -> Result<Topic, Error> {
     let request = Ask::new(Method::GET, path.to_owned()).until_stream_closes();
     endpoints.read(&endpoints.send(&request).await?)
 }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use caucus_http_types::kv::Page;
 use hyper::Method;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -55,7 +57,7 @@ impl Watch {
         let request = Ask::new(Method::GET, path).until_stream_closes();
         let (endpoints, delay) = (self.endpoints.clone(), self.endpoints.delay_writes());
         self.starting.spawn(async move {
-            let mut listing = Box::pin(endpoints.send_for_json(&request));
+            let mut listing = Box::pin(endpoints.send_for::<Page<IgnoredAny>>(&request));
             // The outage of one group must not keep delaying the writes to the others.
             let early = timeout(endpoints.timeout(), &mut listing).await;
             drop(delay);
@@ -63,7 +65,7 @@ impl Watch {
                 Ok(listed) => listed,
                 Err(_) => listing.await,
             };
-            listed.and_then(|listed| endpoints.field::<u64>(&listed, "revision"))
+            listed.map(|page| page.revision)
         });
     }
 

@@ -49,6 +49,11 @@ def before_load_schema(_context: Any, raw_schema: dict[str, Any]) -> None:
     close(raw_schema["components"]["schemas"])
     for path in raw_schema["paths"].values():
         for operation in path.values():
+            for response in operation["responses"].values():
+                for media_type, content in response.get("content", {}).items():
+                    # The document describes a stream as an array, but schemathesis validates each event separately.
+                    if media_type in ("text/event-stream", "application/x-ndjson"):
+                        content["schema"] = content["schema"]["items"]
             close(operation["responses"])
 
 

@@ -176,7 +176,11 @@ impl InstructionWalk {
             ("/v1/batch", "operations", "BatchOperation"),
         ] {
             let variants = schemas[schema]["oneOf"].as_array().expect("variants");
-            for verb in variants.iter().flat_map(field_names) {
+            let names = variants.iter().filter_map(|it| it["$ref"].as_str());
+            let names = names.filter_map(|path| path.rsplit('/').next());
+            let verbs = Vec::from_iter(names.flat_map(|name| field_names(&schemas[name])));
+            assert_eq!(verbs.len(), variants.len(), "{schema}");
+            for verb in verbs {
                 let fields = match verb.as_str() {
                     "put" => json!({"key": "/n", "value": 1}),
                     "increment" | "min" | "max" => json!({"key": "/n", "by": 1}),

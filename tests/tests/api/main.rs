@@ -17,6 +17,7 @@ mod malformed_records;
 mod openapi;
 mod packages;
 mod positions;
+mod queries;
 mod recorded_responses;
 mod recorded_retries;
 mod refusals;

@@ -269,8 +269,11 @@ fn a_command_can_wait_for_its_cluster() {
     let address = cluster.address(1);
     run_at(&address, "kv put /a 1").fails(1, &[]);
     let put = std::thread::spawn(move || run_at(&address, "--wait-for-cluster kv put /a 1"));
-    std::thread::sleep(TIMEOUT);
-    assert!(!put.is_finished());
+    let waited = caucus_tests::wait::Stopwatch::start();
+    caucus_tests::wait::wait_until("the timeout to pass", 10 * TIMEOUT, || {
+        assert!(!put.is_finished());
+        waited.elapsed() > TIMEOUT
+    });
     cluster.revive(1);
     put.join().unwrap().succeeds();
 }

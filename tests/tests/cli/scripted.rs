@@ -185,7 +185,7 @@ fn the_wait_for_a_group_removal_requests_no_plan() {
     let node = scripted_node(
         r#"/v1/groups/2 {}
         /v1/rebalance {"epoch": 5, "emptying": [2], "groups": [{"group": 2, "vnodes": 9}]}
-        /v1/rebalance {"epoch": 6, "emptying": [], "groups": []}"#,
+        /v1/rebalance {"epoch": 6, "emptying": [], "groups": [{"group": 1}]}"#,
     );
     run_at(&node, "group remove 2 --wait").succeeds();
 }

@@ -56,7 +56,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     ("caucus-etcd", "planted"),
     ("caucus-zookeeper", ""),
-    ("caucus-sdk", "tls"),
+    ("caucus-sdk", "http-types tls"),
     ("caucus-history", ""),
     ("caucus-cancellation", "engine raft ring router"),
     // The router knows no protocol and no recipe. Those belong to the frontend, whose tests fake the groups.
@@ -78,7 +78,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // The protocols do not depend on each other.
     (
         "caucus-http",
-        "access accounts activity api client follow http-message http-wire metrics recipes ring router tls",
+        "access accounts activity api client follow http-message http-types http-wire metrics recipes ring router tls",
     ),
     (
         "caucus-etcd-server",
@@ -89,14 +89,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "access accounts activity api metrics planted ring router tls zookeeper",
     ),
     ("caucus-dns", "access metrics recipes ring router"),
-    ("caucus-http-message", "access api recipes ring router"),
+    (
+        "caucus-http-message",
+        "access api http-types recipes ring router",
+    ),
+    ("caucus-http-types", ""),
     ("caucus-http-wire", "access client tls"),
     ("caucus-console", "http-message"),
     (
         "caucus-frontend",
         "access api cancellation client console dns engine etcd etcd-server follow http metrics node peer placement recipes ring router tls zookeeper zookeeper-server",
     ),
-    ("caucus-backup", "api"),
+    ("caucus-backup", "api http-types"),
     (
         "caucus-node",
         "accounts api client engine metrics peer placement planted raft ring router shard",
@@ -107,12 +111,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     ("caucus-process", "backup sdk"),
     // The server and the client commands do not depend on each other. Only `doctor` needs both.
-    ("caucus-cli", "api backup metrics process schema sdk"),
-    ("caucus-doctor", "cli metrics server"),
+    (
+        "caucus-cli",
+        "api backup http-types metrics process schema sdk",
+    ),
+    ("caucus-doctor", "cli http-types metrics server"),
     ("caucus-bench", "cli etcd sdk tls zookeeper"),
     (
         "caucus-import",
-        "api backup cli engine etcd follow sdk tls zookeeper",
+        "api backup cli engine etcd follow http-types sdk tls zookeeper",
     ),
     (
         "caucus-recover",
@@ -120,7 +127,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "caucus-server",
-        "activity api backup dns engine follow frontend node metrics peer placement planted process raft ring router sdk shard state tls",
+        "activity api backup dns engine follow frontend http-types metrics node peer placement planted process raft ring router sdk shard state tls",
     ),
     (
         "caucus-fuzz",

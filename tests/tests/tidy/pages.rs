@@ -81,9 +81,11 @@ impl Site {
     }
 }
 
+/// Returns the link targets in a text. A match with a space is code, such as the parameters of a generic Go function.
 fn links(text: &str) -> impl Iterator<Item = &str> {
     let after = text.split("](").skip(1);
-    after.filter_map(|rest| rest.split(')').next())
+    let targets = after.filter_map(|rest| rest.split(')').next());
+    targets.filter(|target| !target.contains(' '))
 }
 
 /// Resolves a page's link to a path relative to the repository root.

@@ -2,15 +2,20 @@
 
 use std::path::Path;
 
+use caucus_http_types::Json;
+use caucus_http_types::accounts::{
+    PermissionSet, QuotaSet, Quotas, RequestedAccess, RequestedDuty, RequestedLimits,
+    RequestedPrivilege, RoleSet, Roles, Switch, UserSet, Users,
+};
 use clap::{ArgGroup, Subcommand, ValueEnum};
-use serde_json::json;
+use serde::de::DeserializeOwned;
 
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::kv::encoded;
 use crate::notice;
-use crate::request::{delete, get, put};
+use crate::request::{body, delete, get, put};
 use crate::targeted::Targeted;
 use crate::text;
 
@@ -126,7 +131,7 @@ pub enum Role {
 }
 
 /// The per-node limits for each user with the role. An omitted limit means unlimited, unless noted.
-#[derive(Debug, clap::Args, serde::Serialize)]
+#[derive(Debug, clap::Args)]
 pub struct RoleLimits {
     /// The maximum number of requests per second, per user and node.
     #[arg(long, value_name = "COUNT")]
@@ -140,22 +145,18 @@ pub struct RoleLimits {
     /// The maximum number of bytes written and returned per second, per user and node.
     /// Without this option, an existing role keeps its limit; 0 removes it.
     #[arg(long, value_name = "BYTES")]
-    #[serde(skip_serializing_if = "Option::is_none")]
     bytes_per_s: Option<u64>,
     /// The maximum number of bytes scanned per second, per user and node.
     /// Without this option, an existing role keeps its limit; 0 removes it.
     #[arg(long, value_name = "BYTES")]
-    #[serde(skip_serializing_if = "Option::is_none")]
     scanned_bytes_per_s: Option<u64>,
     /// The maximum number of concurrent expensive requests, such as listings, per user and node.
     /// Without this option, an existing role keeps its limit; 0 removes it.
     #[arg(long, value_name = "COUNT")]
-    #[serde(skip_serializing_if = "Option::is_none")]
     expensive_requests: Option<u32>,
     /// The maximum number of open connections, per user and node.
     /// Without this option, an existing role keeps its limit; 0 removes it.
     #[arg(long, value_name = "COUNT")]
-    #[serde(skip_serializing_if = "Option::is_none")]
     connections: Option<u32>,
 }
 
@@ -185,8 +186,7 @@ pub enum Quota {
 }
 
 /// The administrative privilege level that [`Role::Set`] assigns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Duty {
     /// No administrative privileges.
     None,
@@ -199,7 +199,7 @@ pub enum Duty {
 }
 
 pub(crate) async fn auth(Targeted(command, target): Targeted<Auth>) -> Result<(), Fatal> {
-    let switch = |is_on: bool| put("/v1/auth", json!({ "enabled": is_on })).repeatable();
+    let switch = |enabled| put("/v1/auth", body(&Switch { enabled })).repeatable();
     let request = match command {
         Auth::Status => get("/v1/auth"),
         Auth::Enable => switch(true),
@@ -211,7 +211,7 @@ pub(crate) async fn auth(Targeted(command, target): Targeted<Auth>) -> Result<()
 pub(crate) async fn user(Targeted(command, target): Targeted<User>) -> Result<(), Fatal> {
     let path = |name: &str| format!("/v1/users/{}", encoded(name));
     let request = match command {
-        User::List => return print_list(&target, &get("/v1/users"), "users").await,
+        User::List => return print_list(&target, &get("/v1/users"), |it: Users<_>| it.users).await,
         User::Get { name } => get(path(&name)),
         User::Delete { name } => delete(path(&name)),
         User::Set {
@@ -233,18 +233,16 @@ pub(crate) async fn user(Targeted(command, target): Targeted<User>) -> Result<()
                 Some(file) => Some(first_line(&file)?),
                 None => new_password,
             };
-            let mut body = json!({});
-            if let Some(password) = password {
-                body["password"] = password.into();
-            }
-            if sasl {
-                body["sasl"] = true.into();
-            }
-            if let Some(roles) = roles {
-                let roles = roles.iter().map(|role| role.trim());
-                body["roles"] = roles.filter(|role| !role.is_empty()).collect();
-            }
-            return target.change(put(path(&name), body)).await;
+            let roles = roles.map(|roles| {
+                let roles = roles.iter().map(|role| role.trim().to_owned());
+                roles.filter(|role| !role.is_empty()).collect()
+            });
+            let user = UserSet {
+                password,
+                sasl: sasl.then_some(true),
+                roles,
+            };
+            return target.change(put(path(&name), body(&user))).await;
         }
     };
     target.print(&request).await
@@ -253,7 +251,7 @@ pub(crate) async fn user(Targeted(command, target): Targeted<User>) -> Result<()
 pub(crate) async fn role(Targeted(command, target): Targeted<Role>) -> Result<(), Fatal> {
     let path = |name: &str| format!("/v1/roles/{}", encoded(name));
     let request = match command {
-        Role::List => return print_list(&target, &get("/v1/roles"), "roles").await,
+        Role::List => return print_list(&target, &get("/v1/roles"), |it: Roles<_>| it.roles).await,
         Role::Get { name } => get(path(&name)),
         Role::Delete { name } => delete(path(&name)),
         Role::Set {
@@ -266,20 +264,56 @@ pub(crate) async fn role(Targeted(command, target): Targeted<Role>) -> Result<()
             no_compact,
             limits,
         } => {
-            let mut permissions = Vec::new();
-            for (access, prefixes) in [("read", read), ("write", write), ("readwrite", readwrite)] {
-                for prefix in prefixes {
-                    permissions.push(json!({ "access": access, "prefix": key_prefix(&prefix) }));
-                }
-            }
-            let mut body = json!({ "permissions": permissions, "duty": duty, "limits": limits });
-            if compact || no_compact {
-                body["privileges"] = Vec::from_iter(compact.then_some("compact")).into();
-            }
-            return target.change(put(path(&name), body)).await;
+            let permissions = permissions(RequestedAccess::Read, read)
+                .chain(permissions(RequestedAccess::Write, write))
+                .chain(permissions(RequestedAccess::Readwrite, readwrite));
+            let privileges = Vec::from_iter(compact.then_some(RequestedPrivilege::Compact));
+            let role = RoleSet {
+                permissions: permissions.collect(),
+                duty: duty.requested(),
+                limits: Some(limits.requested()),
+                privileges: (compact || no_compact).then_some(privileges),
+            };
+            return target.change(put(path(&name), body(&role))).await;
         }
     };
     target.print(&request).await
+}
+
+fn permissions(
+    access: RequestedAccess,
+    prefixes: Vec<String>,
+) -> impl Iterator<Item = PermissionSet> {
+    prefixes.into_iter().map(move |prefix| PermissionSet {
+        access,
+        prefix: Some(key_prefix(&prefix).to_owned()),
+        ..PermissionSet::default()
+    })
+}
+
+impl Duty {
+    fn requested(self) -> RequestedDuty {
+        match self {
+            Duty::None => RequestedDuty::None,
+            Duty::Status => RequestedDuty::Status,
+            Duty::Rebalance => RequestedDuty::Rebalance,
+            Duty::Admin => RequestedDuty::Admin,
+        }
+    }
+}
+
+impl RoleLimits {
+    fn requested(&self) -> RequestedLimits {
+        RequestedLimits {
+            requests_per_s: self.requests_per_s,
+            watches: self.watches,
+            leases: self.leases,
+            bytes_per_s: self.bytes_per_s,
+            scanned_bytes_per_s: self.scanned_bytes_per_s,
+            expensive_requests: self.expensive_requests,
+            connections: self.connections,
+        }
+    }
 }
 
 pub(crate) async fn quota(Targeted(command, target): Targeted<Quota>) -> Result<(), Fatal> {
@@ -291,9 +325,9 @@ pub(crate) async fn quota(Targeted(command, target): Targeted<Quota>) -> Result<
             prefix,
             keys,
             bytes,
-        } => put(path(&prefix), json!({ "keys": keys, "bytes": bytes })).repeatable(),
+        } => put(path(&prefix), body(&QuotaSet { keys, bytes })).repeatable(),
     };
-    print_list(&target, &request, "quotas").await
+    print_list(&target, &request, |it: Quotas<_>| it.quotas).await
 }
 
 /// Parses a prefix argument. A final `*` means "all keys with this prefix", as in `caucus txn`. Other patterns are not
@@ -308,9 +342,14 @@ fn key_prefix(argument: &str) -> &str {
     prefix
 }
 
-/// Prints the list field `name` of the response, one item per line.
-async fn print_list(target: &ClientArgs, request: &Ask, name: &str) -> Result<(), Fatal> {
-    target.output.print(&target.fetch(request).await?[name])
+/// Prints the list that `select` takes from the response, one item per line.
+async fn print_list<T: DeserializeOwned>(
+    target: &ClientArgs,
+    request: &Ask,
+    select: fn(T) -> Json,
+) -> Result<(), Fatal> {
+    let response = target.cluster.connect()?.send_for(request).await?;
+    target.output.print(&select(response))
 }
 
 /// Reads a password from the first line of a file, without the line ending.

@@ -1,12 +1,11 @@
 //! `caucus compact`: discards history up to a revision or an age.
 
+use caucus_http_types::kv::{CompactBody, Compaction};
 use hyper::header::CONTENT_TYPE;
-use serde_json::{Value, json};
 
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
 use crate::fatal::Fatal;
-use crate::request::post;
+use crate::request::{body, post};
 
 /// Options of `caucus compact`.
 #[derive(Debug, clap::Args)]
@@ -33,23 +32,28 @@ pub struct Args {
 
 /// Compacts, and prints the result.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
-    let Some(seconds) = args.keep else {
-        let http_request = request(&json!({ "revision": args.revision }))?;
-        // A second compaction to the same revision has no effect.
-        let (endpoints, output) = (args.target.cluster.connect()?, args.target.output);
-        return match endpoints.send_for_text(&http_request.repeatable()).await {
-            Err(error) if error.may_be_own_effect("compacted") => {
-                output.print(&json!({ "compacted": args.revision }))
-            }
-            response => output.print(&response?),
-        };
+    let (revision, keep_seconds) = (args.revision, args.keep);
+    let request = post(
+        "/v1/compact",
+        body(&CompactBody {
+            revision,
+            keep_seconds,
+        }),
+    );
+    let request = request.header(CONTENT_TYPE, "application/json")?;
+    let Some(revision) = revision else {
+        // Another node may have run for longer.
+        return args
+            .target
+            .print(&request.node_specific("age_unknown"))
+            .await;
     };
-    let http_request = request(&json!({ "keep_seconds": seconds }))?;
-    // Another node may have run for longer.
-    let http_request = http_request.node_specific("age_unknown");
-    args.target.print(&http_request).await
-}
-
-fn request(body: &Value) -> Result<Ask, Fatal> {
-    Ok(post("/v1/compact", body).header(CONTENT_TYPE, "application/json")?)
+    // A second compaction to the same revision has no effect.
+    let (endpoints, output) = (args.target.cluster.connect()?, args.target.output);
+    match endpoints.send_for_text(&request.repeatable()).await {
+        Err(error) if error.may_be_own_effect("compacted") => {
+            output.print(&Compaction::up_to(revision))
+        }
+        response => output.print(&response?),
+    }
 }

@@ -1,10 +1,10 @@
 //! `caucus hold`: history holds.
 
-use serde_json::json;
+use caucus_http_types::holds::{HoldBody, HoldSettings};
 
 use crate::fatal::Fatal;
 use crate::kv::encoded;
-use crate::request::{delete, get, put};
+use crate::request::{body, delete, get, put};
 use crate::targeted::Targeted;
 
 /// `caucus hold`.
@@ -44,10 +44,14 @@ pub(crate) async fn run(Targeted(command, target): Targeted<Command>) -> Result<
             name,
             revision,
             ttl,
-        } => put(path(&name), json!({ "revision": revision, "ttl": ttl })),
+        } => {
+            // The server names the limit.
+            let ttl = Some(u32::try_from(ttl).unwrap_or(u32::MAX));
+            put(path(&name), body(&HoldBody { revision, ttl }))
+        }
         Command::Release { name } => delete(path(&name)),
-        Command::Enable => put("/v1/holds", json!({ "enabled": true })),
-        Command::Disable => put("/v1/holds", json!({ "enabled": false })),
+        Command::Enable => put("/v1/holds", body(&HoldSettings { enabled: true })),
+        Command::Disable => put("/v1/holds", body(&HoldSettings { enabled: false })),
     };
     target.print(&request.repeatable()).await
 }

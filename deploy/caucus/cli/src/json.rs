@@ -95,14 +95,6 @@ impl Object {
         self
     }
 
-    /// Appends a field if the value is present.
-    pub(crate) fn with_some(self, name: &str, value: Option<&(impl Serialize + ?Sized)>) -> Object {
-        match value {
-            Some(value) => self.with(name, value),
-            None => self,
-        }
-    }
-
     /// Finishes the object.
     pub(crate) fn end(mut self) -> Box<RawValue> {
         if self.0.is_empty() {
@@ -245,7 +237,7 @@ mod tests {
     #[test]
     fn objects_are_built_and_parsed() {
         let object = Object::default().with("z", &value_of("1.0")).with("a", "t");
-        let object = object.with_some("n", None::<&str>).end();
+        let object = object.end();
         assert_eq!(object.get(), r#"{"z":1.0,"a":"t"}"#);
         assert_eq!(Object::default().end().get(), "{}");
         let JsonShape::Object(fields) = JsonShape::of(&object) else {

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use caucus_api::limits::REQUEST_BYTES_MAX;
 use caucus_sdk::{Ask, encoded};
 use hyper::Method;
+use serde::Serialize;
 
 use crate::fatal::Fatal;
 
@@ -33,6 +34,11 @@ pub(crate) fn post(path: impl Into<String>, json: impl Display) -> Ask {
 
 pub(crate) fn put(path: impl Into<String>, json: impl Display) -> Ask {
     Ask::new(Method::PUT, path.into()).body(json.to_string())
+}
+
+/// Returns the JSON text of a request's body.
+pub(crate) fn body(request: &impl Serialize) -> String {
+    serde_json::to_string(request).expect("a body has only string keys")
 }
 
 /// A path with query parameters.

@@ -3,21 +3,21 @@
 
 use std::sync::Arc;
 
+use caucus_http_types::problem::MessageHead;
 use caucus_sdk::ResumingStream;
 use serde_json::value::RawValue;
 
 use crate::endpoints::Cluster;
 use crate::fatal::Fatal;
-use crate::json::{field, fields};
 use crate::output::OutputFormat;
 use crate::stdout::has_reader;
 
 /// Prints the messages of a stream, with failover between nodes, until the reader exits or a non-retryable error occurs.
-/// `id` names the field with the position after which to resume, if the messages have one.
+/// With `resumes`, a new connection continues after the revision of the last message.
 pub(crate) async fn follow(
     cluster: &Cluster,
     path: &str,
-    id: Option<&str>,
+    resumes: bool,
     output: OutputFormat,
 ) -> Result<(), Fatal> {
     let endpoints = Arc::new(cluster.connect()?);
@@ -28,8 +28,8 @@ pub(crate) async fn follow(
         if !has_reader(output.print_message(&message.text))? {
             return Ok(());
         }
-        if let Some(position) = id.and_then(|id| message.number(id)) {
-            stream.resume_after(position);
+        if let Some(revision) = message.revision.filter(|_| resumes) {
+            stream.resume_after(revision);
         }
     }
 }
@@ -39,6 +39,8 @@ pub(crate) async fn follow(
 pub(crate) struct Message {
     /// The name of the event.
     pub(crate) event: String,
+    /// The revision, if the message has one.
+    pub(crate) revision: Option<u64>,
     /// The complete message.
     pub(crate) text: Box<RawValue>,
 }
@@ -51,7 +53,7 @@ impl Message {
         // Some nodes accept text as JSON without validating its encoding.
         let shown = Message::of(&String::from_utf8_lossy(line));
         let message = shown.ok_or_else(|| Fatal::failed("the response is not a message stream"))?;
-        let revision = message.number("revision");
+        let revision = message.revision;
         let revision =
             revision.map_or(String::new(), |revision| format!(" of revision {revision}"));
         crate::notice!(
@@ -64,13 +66,14 @@ impl Message {
     /// Parses a line. Returns `None` if it is not a Caucus message.
     pub(crate) fn of(line: &str) -> Option<Message> {
         let text: Box<RawValue> = serde_json::from_str(line).ok()?;
-        let event = serde_json::from_str(field(&fields(&text), "event")?.get()).ok()?;
-        Some(Message { event, text })
-    }
-
-    /// Returns a numeric field.
-    pub(crate) fn number(&self, name: &str) -> Option<u64> {
-        serde_json::from_str(field(&fields(&self.text), name)?.get()).ok()
+        let MessageHead {
+            event, revision, ..
+        } = serde_json::from_str(line).ok()?;
+        Some(Message {
+            event,
+            revision,
+            text,
+        })
     }
 }
 
@@ -83,7 +86,7 @@ mod tests {
         let line =
             b"{\"event\":\"changes\",\"revision\":7,\"changes\":[{\"value\":\"Z\xfcrich\"}]}";
         let message = Message::read(line).unwrap();
-        assert_eq!(message.number("revision"), Some(7));
+        assert_eq!(message.revision, Some(7));
         assert!(message.text.get().contains("Z\u{fffd}rich"));
     }
 }

@@ -1,16 +1,15 @@
 //! `caucus txn`: a transaction from a file, or from short forms on the command line.
 
+use std::borrow::Cow;
 use std::path::PathBuf;
 
+use caucus_http_types::txn::{Is, Txn, TxnCompare, TxnDone, TxnOperation, TxnPut, TxnSpan};
 use hyper::header::CONTENT_TYPE;
-use serde::Deserialize;
-use serde_json::Value;
-use serde_json::value::RawValue;
 
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
-use crate::json::{Object, value_of};
-use crate::request::post;
+use crate::json::value_of;
+use crate::request::{body, post};
 use crate::text;
 
 /// Options of `caucus txn`.
@@ -52,20 +51,14 @@ pub struct Args {
     target: ClientArgs,
 }
 
-/// The field of the response that determines the exit code.
-#[derive(Deserialize)]
-struct TxnVerdict {
-    succeeded: bool,
-}
-
 /// Sends the transaction and prints the result.
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let body = match &args.file {
         Some(file) => text::read(file)?,
-        None => of_short_forms(&args).map_err(Fatal::setup)?.to_string(),
+        None => body(&of_short_forms(&args).map_err(Fatal::setup)?),
     };
     crate::request::check_size("the transaction", body.len())?;
-    let is_read = serde_json::from_str::<Value>(&body).is_ok_and(|txn| only_reads(&txn));
+    let is_read = serde_json::from_str::<Txn<'_>>(&body).is_ok_and(|txn| only_reads(&txn));
     let mut request = post("/v1/txn", body).header(CONTENT_TYPE, "application/json")?;
     if let Some(name) = &args.idempotency_key {
         let header = hyper::header::HeaderName::from_static("idempotency-key");
@@ -81,7 +74,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     }
     let response = client.endpoints().send_for_text(&request).await?;
     args.target.output.print(&response)?;
-    let done: TxnVerdict = serde_json::from_str(response.get()).map_err(|error| {
+    let done: TxnDone = serde_json::from_str(response.get()).map_err(|error| {
         Fatal::failed(format!(
             "the response is not the result of a transaction: {error}"
         ))
@@ -93,68 +86,70 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
 }
 
 /// Whether both branches only read. Such a transaction can be repeated without an idempotency key.
-fn only_reads(txn: &Value) -> bool {
-    let is_read = |operation: &Value| {
-        operation.as_object().is_some_and(|verbs| {
-            let mut verbs = verbs.iter();
-            verbs.all(|(verb, body)| verb == "get" || (verb == "txn" && only_reads(body)))
-        })
-    };
-    let branches = [txn["then"].as_array(), txn["else"].as_array()];
-    txn.is_object() && branches.into_iter().flatten().flatten().all(is_read)
+fn only_reads(txn: &Txn<'_>) -> bool {
+    let mut operations = txn.then.iter().chain(&txn.otherwise);
+    operations.all(|operation| match operation {
+        TxnOperation::Txn(inner) => only_reads(inner),
+        other => matches!(other, TxnOperation::Get(_)),
+    })
 }
 
-type RawJson = Box<RawValue>;
-
-fn of_short_forms(args: &Args) -> Result<RawJson, String> {
+fn of_short_forms(args: &Args) -> Result<Txn<'_>, String> {
     for text in args.compares.iter().filter(|text| is_ambiguous(text)) {
         crate::notice!(
             "warning: the value in `{text}` begins with `=` or `>`; put a space after the operator"
         );
     }
-    let compares = args.compares.iter().map(|text| compare(text));
-    let operations = |texts: &[String]| -> Result<Vec<RawJson>, String> {
-        texts.iter().map(|text| operation(text)).collect()
-    };
     let (then, otherwise) = (operations(&args.then)?, operations(&args.otherwise)?);
     if then.is_empty() && otherwise.is_empty() {
         return Err("specify a FILE, or --then or --else".to_owned());
     }
-    let body = Object::default().with("if", &compares.collect::<Result<Vec<_>, _>>()?);
-    Ok(body.with("then", &then).with("else", &otherwise).end())
+    let compares = args.compares.iter().map(|text| compare(text));
+    Ok(Txn {
+        compares: compares.collect::<Result<_, _>>()?,
+        then,
+        otherwise,
+    })
+}
+
+fn operations(texts: &[String]) -> Result<Vec<TxnOperation<'_>>, String> {
+    texts.iter().map(|text| operation(text)).collect()
 }
 
 /// Parses `FIELD(KEY) IS VALUE`.
-fn compare(text: &str) -> Result<RawJson, String> {
-    const FIELDS: [&str; 6] = [
-        "version",
-        "create_revision",
-        "revision",
-        "number",
-        "count",
-        "value",
-    ];
+fn compare(text: &str) -> Result<TxnCompare<'_>, String> {
     let wrong = || format!("--if expects FIELD(KEY) = VALUE with one of = != < >, not `{text}`");
     let (field, rest) = text.split_once('(').ok_or_else(wrong)?;
     let (key, rest) = key_and_rest(rest).ok_or_else(wrong)?;
     let (is, operand) = operator_and_operand(rest).ok_or_else(wrong)?;
-    let field = field.trim();
-    if !FIELDS.contains(&field) {
-        return Err(format!(
-            "--if supports the fields {}, not `{field}`",
-            FIELDS.join(", ")
-        ));
-    }
     let text = operand.strip_prefix(' ').unwrap_or(operand);
-    let compare = span(key).with("is", is);
-    if field == "value" {
-        return Ok(compare.with(field, &value_of(text)).end());
+    let TxnSpan { key, prefix, .. } = span(key);
+    let mut compare = TxnCompare {
+        key,
+        prefix,
+        is: Some(is),
+        ..TxnCompare::default()
+    };
+    let field = field.trim();
+    let no_integer = |_| format!("--if: {field} must be an integer, not `{text}`");
+    let number = text.trim().parse::<i64>().map_err(no_integer);
+    match field {
+        "version" => compare.version = Some(number?),
+        "create_revision" => compare.create_revision = Some(number?),
+        "revision" => compare.revision = Some(number?),
+        "number" => compare.number = Some(number?),
+        "count" => {
+            let negative = |_| format!("--if: count must not be negative, but is `{text}`");
+            compare.count = Some(u64::try_from(number?).map_err(negative)?);
+        }
+        "value" => compare.value = Some(Cow::Owned(value_of(text))),
+        _ => {
+            return Err(format!(
+                "--if supports the fields version, create_revision, revision, number, count, value, not `{field}`"
+            ));
+        }
     }
-    let number: i64 = text
-        .trim()
-        .parse()
-        .map_err(|_| format!("--if: {field} must be an integer, not `{text}`"))?;
-    Ok(compare.with(field, &number).end())
+    Ok(compare)
 }
 
 /// Whether the start of a comparison's value looks like a part of its operator.
@@ -164,18 +159,18 @@ fn is_ambiguous(text: &str) -> bool {
 }
 
 /// Splits off the operator. An operator of another language needs a space after it, because a value may begin with `=`.
-fn operator_and_operand(text: &str) -> Option<(&'static str, &str)> {
-    const SPELLINGS: [(&str, Option<&str>); 10] = [
-        ("=== ", Some("=")),
-        ("!== ", Some("!=")),
-        ("== ", Some("=")),
-        ("!=", Some("!=")),
-        ("<> ", Some("!=")),
+fn operator_and_operand(text: &str) -> Option<(Is, &str)> {
+    const SPELLINGS: [(&str, Option<Is>); 10] = [
+        ("=== ", Some(Is::Equal)),
+        ("!== ", Some(Is::NotEqual)),
+        ("== ", Some(Is::Equal)),
+        ("!=", Some(Is::NotEqual)),
+        ("<> ", Some(Is::NotEqual)),
         ("<= ", None),
         (">= ", None),
-        ("=", Some("=")),
-        ("<", Some("<")),
-        (">", Some(">")),
+        ("=", Some(Is::Equal)),
+        ("<", Some(Is::Less)),
+        (">", Some(Is::Greater)),
     ];
     let (spelling, operator) = SPELLINGS.into_iter().find(|it| text.starts_with(it.0))?;
     Some((operator?, &text[spelling.trim_end().len()..]))
@@ -190,19 +185,25 @@ fn key_and_rest(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Parses `VERB KEY [REST]`. Everything after the single space that follows the key is the value.
-fn operation(text: &str) -> Result<RawJson, String> {
+fn operation(text: &str) -> Result<TxnOperation<'_>, String> {
     let mut words = text.trim_start().splitn(3, ' ');
     let (verb, key) = (words.next().unwrap_or_default(), words.next());
     let key = key.ok_or_else(|| format!("`{text}` has no key"))?;
     let rest = words.next();
-    let body = match (verb, rest) {
-        ("get" | "delete", rest) if rest.is_none_or(|rest| rest.trim().is_empty()) => span(key),
-        ("put", Some(text)) => of_key(key).with("value", &value_of(text)),
-        ("append", Some(text)) => of_key(key).with("text", text),
+    let has_rest = rest.is_some_and(|rest| !rest.trim().is_empty());
+    Ok(match (verb, rest) {
+        ("get", _) if !has_rest => TxnOperation::Get(span(key)),
+        ("delete", _) if !has_rest => TxnOperation::Delete(span(key)),
+        ("put", Some(text)) => TxnOperation::Put(TxnPut {
+            key: Some(key.into()),
+            value: Some(Cow::Owned(value_of(text))),
+            ..TxnPut::default()
+        }),
+        ("append", Some(text)) => TxnOperation::append(key, text),
         ("increment", Some(by)) => {
             let number = by.trim().parse::<i64>();
             let number = number.map_err(|_| format!("`{by}` is not an integer"))?;
-            of_key(key).with("by", &number)
+            TxnOperation::increment(key, number)
         }
         _ => {
             return Err(format!(
@@ -210,18 +211,15 @@ fn operation(text: &str) -> Result<RawJson, String> {
                  N or append KEY TEXT"
             ));
         }
-    };
-    Ok(Object::default().with(verb, &body.end()).end())
+    })
 }
 
-fn of_key(key: &str) -> Object {
-    Object::default().with("key", key)
-}
-
-fn span(key: &str) -> Object {
-    match key.strip_suffix('*') {
-        Some(prefix) => Object::default().with("prefix", prefix),
-        None => of_key(key),
+fn span(key: &str) -> TxnSpan<'_> {
+    let prefix = key.strip_suffix('*');
+    TxnSpan {
+        key: prefix.is_none().then(|| key.into()),
+        prefix: prefix.map(Into::into),
+        ..TxnSpan::default()
     }
 }
 
@@ -234,7 +232,10 @@ mod tests {
         for (verb, expected) in [("get", true), ("delete", false)] {
             let inner = serde_json::json!({"else": [{verb: {"key": "a"}}]});
             let txn = serde_json::json!({"then": [{"get": {"key": "a"}}, {"txn": inner}]});
-            assert_eq!(only_reads(&txn), expected);
+            assert_eq!(
+                only_reads(&serde_json::from_str(&txn.to_string()).unwrap()),
+                expected
+            );
         }
     }
 
@@ -256,7 +257,7 @@ mod tests {
                 r#"{"key":"a","is":"=","value":{"v":1.10,"b":12e5}}"#,
             ),
         ] {
-            assert_eq!(compare(typed).unwrap().get(), read);
+            assert_eq!(body(&compare(typed).unwrap()), read);
         }
         for (typed, read) in [
             (
@@ -274,7 +275,7 @@ mod tests {
             ("delete /b/*", r#"{"delete":{"prefix":"/b/"}}"#),
             ("increment /n -2", r#"{"increment":{"key":"/n","by":-2}}"#),
         ] {
-            assert_eq!(operation(typed).unwrap().get(), read);
+            assert_eq!(body(&operation(typed).unwrap()), read);
         }
     }
 
@@ -313,7 +314,7 @@ mod tests {
 
     #[test]
     fn a_space_separates_the_operator_from_the_value() {
-        let parsed = |rest: &str| compare(&format!("value(/a) {rest}")).map(|it| it.to_string());
+        let parsed = |rest: &str| compare(&format!("value(/a) {rest}")).map(|it| body(&it));
         assert_eq!(parsed("== x"), parsed("= x"));
         assert_eq!(parsed("<> x"), parsed("!= x"));
         assert_eq!(parsed("!== x"), parsed("!= x"));

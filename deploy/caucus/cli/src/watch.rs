@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use caucus_http_types::watch::{Change, WatchMessage};
+use caucus_http_types::{Json, Key};
 use caucus_sdk::ResumingStream;
-use serde_json::value::RawValue;
 
 use crate::endpoints::Cluster;
 use crate::fatal::Fatal;
-use crate::json::{self, fields};
+use crate::json;
 use crate::output::{self, cell, print_bytes};
 use crate::request::Query;
 use crate::stdout::has_reader;
@@ -103,16 +104,21 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let mut state = InitialStateBuffer::default();
     loop {
         let message = Message::read(&stream.next_line().await?)?;
-        let revision = message.number("revision");
-        if let Some(revision) = revision.filter(|_| message.event != "state") {
+        if let Some(revision) = message.revision.filter(|_| message.event != "state") {
             stream.resume_after(revision);
         }
         if message.event == "progress" && args.progress.is_none() {
             continue;
         }
         for message in state.push(message, stream.connections(), STATE_BYTES_MAX) {
-            left = left.saturating_sub(changes(&message).len() as u64);
-            if !has_reader(print(&message, args.output))? || left == 0 {
+            let parsed = WatchMessage::parse(message.text.get());
+            let parsed = parsed.map_err(|why| {
+                Fatal::failed(format!("the message is not that of a watch: {why}"))
+            })?;
+            if let WatchMessage::Changes(revision) = &parsed {
+                left = left.saturating_sub(revision.changes.len() as u64);
+            }
+            if !has_reader(print(&message, &parsed, args.output))? || left == 0 {
                 return Ok(());
             }
         }
@@ -168,62 +174,54 @@ fn path(args: &Args) -> String {
     path.with("progress", args.progress.or(Some(PROGRESS_S))).0
 }
 
-fn print(message: &Message, form: OutputFormat) -> Result<(), Fatal> {
+fn print(message: &Message, parsed: &WatchMessage, form: OutputFormat) -> Result<(), Fatal> {
     let form = match form {
         OutputFormat::Json => output::OutputFormat::Json,
         OutputFormat::Yaml => output::OutputFormat::Yaml,
         OutputFormat::Text if crate::terminal::is_active() => output::OutputFormat::Table,
-        OutputFormat::Text => return print_bytes(text(message).as_bytes()),
+        OutputFormat::Text => return print_bytes(text(message, parsed).as_bytes()),
     };
     form.print_message(&message.text)
 }
 
-/// The fields of an object.
-type ObjectFields<'a> = Vec<(String, &'a RawValue)>;
-
-fn changes(message: &Message) -> Vec<ObjectFields<'_>> {
-    let changes = json::field(&fields(&message.text), "changes");
-    let changes = changes.into_iter().flat_map(json::items);
-    changes.map(fields).collect()
-}
-
-/// Formats a field for display. Binary data is shown in base64.
-fn column(fields: &ObjectFields<'_>, name: &str) -> String {
-    let encoded = || {
-        Some(format!(
-            "base64:{}",
-            cell(json::field(fields, &format!("{name}64"))?)
-        ))
-    };
-    let plain = json::field(fields, name).map(cell);
-    plain.or_else(encoded).unwrap_or_default()
+/// Formats a value for display. Binary data is shown in base64.
+fn value_column(value: &Json, base64: &Option<String>) -> String {
+    let binary = || Some(format!("base64:{}", base64.as_ref()?));
+    value
+        .0
+        .as_deref()
+        .map(cell)
+        .or_else(binary)
+        .unwrap_or_default()
 }
 
 /// Formats a message as human-readable lines.
-fn text(message: &Message) -> String {
-    let revision = message.number("revision").unwrap_or(0);
-    let line = |event: &str, of: &ObjectFields<'_>| {
-        let columns = [event.to_owned(), column(of, "key"), column(of, "value")];
-        let previous = json::field(of, "previous").map(fields);
-        let previous = previous.map(|previous| format!("\twas {}", column(&previous, "value")));
-        let line = format!(
-            "{revision}\t{}{}",
-            columns.join("\t"),
-            previous.unwrap_or_default()
-        );
+fn text(message: &Message, parsed: &WatchMessage) -> String {
+    let (event, revision) = (&message.event, message.revision.unwrap_or(0));
+    let line = |kind: &str, key: &Key, values: &str| {
+        let key = cell(&json::string(&key.to_string()));
         // Tabs in values are escaped, so trailing tabs are only empty columns.
+        let line = format!("{revision}\t{kind}\t{key}\t{values}");
         line.trim_end_matches('\t').to_owned() + "\n"
     };
-    match message.event.as_str() {
-        "changes" => {
-            let changes = changes(message);
-            let lines = changes
-                .iter()
-                .map(|change| line(&column(change, "type"), change));
-            lines.collect()
+    let change = |change: &Change| {
+        let mut values = value_column(&change.value, &change.value64);
+        if let Some(previous) = &change.previous {
+            values += "\twas ";
+            values += &value_column(&previous.value, &previous.value64);
         }
-        "state" => line("state", &fields(&message.text)),
-        other => format!("{revision}\t{other}\n"),
+        line(change.kind.as_str(), &change.key, &values)
+    };
+    match parsed {
+        WatchMessage::Changes(revision) => revision.changes.iter().map(change).collect(),
+        WatchMessage::State { record } => line(
+            event,
+            &record.key,
+            &value_column(&record.value, &record.value64),
+        ),
+        WatchMessage::Synced(_) | WatchMessage::Progress { .. } | WatchMessage::Other(_) => {
+            format!("{revision}\t{event}\n")
+        }
     }
 }
 
@@ -232,7 +230,10 @@ mod tests {
     use super::*;
 
     fn shown(message: &str) -> String {
-        text(&Message::of(message).unwrap())
+        text(
+            &Message::of(message).unwrap(),
+            &WatchMessage::parse(message).unwrap(),
+        )
     }
 
     #[test]

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use caucus_cli::endpoints::{Ask, Cluster, Endpoints, Error};
+use caucus_cli::endpoints::{self, Ask, Endpoints, Error};
 use caucus_cli::fatal::Fatal;
+use caucus_http_types::accounts::Auth;
+use caucus_http_types::cluster::{Cluster, ClusterStatus, Node, NodeState};
+use caucus_http_types::rebalance::{Held, Rebalance};
 use hyper::Method;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 
 use super::finding::Finding;
 use super::{nodes, watchdog};
@@ -17,9 +20,12 @@ const REPLICAS_APART: u64 = 3;
 const LEADS_APART: u64 = 3;
 
 /// Runs all checks that work over the network.
-pub(super) async fn examine(cluster: &Cluster, watch: Duration) -> Result<Vec<Finding>, Fatal> {
+pub(super) async fn examine(
+    cluster: &endpoints::Cluster,
+    watch: Duration,
+) -> Result<Vec<Finding>, Fatal> {
     let endpoints = cluster.connect()?;
-    let seen = match get(&endpoints, "/v1/cluster").await {
+    let seen: Cluster = match get(&endpoints, "/v1/cluster").await {
         Ok(seen) => seen,
         Err(error) => return Ok(vec![unexamined(&error)]),
     };
@@ -27,30 +33,30 @@ pub(super) async fn examine(cluster: &Cluster, watch: Duration) -> Result<Vec<Fi
     found.extend(warnings(&seen));
     found.push(level(&seen));
     let auth = get(&endpoints, "/v1/auth").await;
-    found.extend(check("users", auth, |auth| vec![users(&seen, auth)]));
+    found.extend(check("users", auth, |auth| vec![users(&seen, &auth)]));
     let moves = get(&endpoints, "/v1/rebalance").await;
-    found.extend(check("balance", moves, |moves| {
-        balance(&seen, moves["paused"] == true)
+    found.extend(check("balance", moves, |moves: Rebalance| {
+        balance(&seen, moves.paused)
     }));
     // Without a placement leader, the request would wait for its timeout.
-    if seen["status"] != "unavailable" {
+    if seen.status != ClusterStatus::Unavailable {
         let blockers = get(&endpoints, "/v1/rebalance/explain").await;
         found.extend(check("skew", blockers, skew));
     }
-    let nodes = nodes::watch(&seen, cluster, watch).await;
-    let is_whole = !any_node(&seen, |node| node["suspect"] == true);
+    let nodes = nodes::watch(&seen.nodes, cluster, watch).await;
+    let is_whole = seen.nodes.iter().all(|node| node.suspect != Some(true));
     found.extend(watchdog::examine(&nodes, is_whole));
     Ok(found)
 }
 
 /// Runs a check on a response, or reports the failure of its request.
-fn check(
+fn check<T>(
     what: &str,
-    response: Result<Value, Error>,
-    findings: impl FnOnce(&Value) -> Vec<Finding>,
+    response: Result<T, Error>,
+    findings: impl FnOnce(T) -> Vec<Finding>,
 ) -> Vec<Finding> {
     match response {
-        Ok(response) => findings(&response),
+        Ok(response) => findings(response),
         // The node's release lacks the route.
         Err(error) if error.code() == Some("not_found") => Vec::new(),
         Err(error) => {
@@ -71,24 +77,17 @@ fn unexamined(error: &Error) -> Finding {
     Finding::critical("cluster", error.to_string(), remedy)
 }
 
-async fn get(endpoints: &Endpoints, path: &str) -> Result<Value, Error> {
+async fn get<T: DeserializeOwned>(endpoints: &Endpoints, path: &str) -> Result<T, Error> {
     let request = Ask::new(Method::GET, path.to_owned()).fail_fast();
-    endpoints.send_for_json(&request).await
-}
-
-fn any_node(seen: &Value, is_so: impl Fn(&Value) -> bool) -> bool {
-    let nodes = seen["nodes"].as_array();
-    nodes.into_iter().flatten().any(is_so)
+    endpoints.send_for(&request).await
 }
 
 /// Converts the problems of `caucus cluster status` into findings: unresponsive nodes, groups without a leader, lagging
 /// replicas and mixed releases.
-fn health(seen: &Value) -> Vec<Finding> {
-    let problems = seen["problems"].as_array().into_iter().flatten();
-    let problems = problems.map(|problem| {
-        let text = |name: &str| problem[name].as_str().unwrap_or_default();
-        let (why, remedy) = (text("problem"), text("advice"));
-        match problem["status"] == "unavailable" {
+fn health(seen: &Cluster) -> Vec<Finding> {
+    let problems = seen.problems.iter().map(|problem| {
+        let (why, remedy) = (&problem.problem, &problem.advice);
+        match problem.status == ClusterStatus::Unavailable {
             true => Finding::critical("cluster", why, remedy),
             false => Finding::warning("cluster", why, remedy),
         }
@@ -97,33 +96,27 @@ fn health(seen: &Value) -> Vec<Finding> {
     if !found.is_empty() {
         return found;
     }
-    let count = |name: &str| seen[name].as_array().map_or(0, Vec::len);
-    let (nodes, groups) = (count("nodes"), count("groups"));
+    let (nodes, groups) = (seen.nodes.len(), seen.groups.len());
     let why = format!("healthy, as reported by its {nodes} nodes; {groups} groups");
     vec![Finding::ok("cluster", why)]
 }
 
-fn warnings(seen: &Value) -> impl Iterator<Item = Finding> {
-    let warnings = seen["warnings"].as_array().into_iter().flatten();
-    warnings.map(|warning| {
-        let text = |name: &str| warning[name].as_str().unwrap_or_default();
-        match text("kind") {
+fn warnings(seen: &Cluster) -> impl Iterator<Item = Finding> {
+    seen.warnings.iter().map(|warning| {
+        let (problem, advice) = (&warning.problem, &warning.advice);
+        match warning.kind.as_str() {
             // A limit that the load does not approach must not change the exit code.
-            "idempotency_rate" => Finding::ok(
-                "idempotency",
-                format!("{}; {}", text("problem"), text("advice")),
-            ),
-            _ => Finding::warning("cluster", text("problem"), text("advice")),
+            "idempotency_rate" => Finding::ok("idempotency", format!("{problem}; {advice}")),
+            _ => Finding::warning("cluster", problem, advice),
         }
     })
 }
 
 /// Checks whether the cluster uses the highest format level that all of its nodes support.
-fn level(seen: &Value) -> Finding {
-    let used = seen["level"].as_u64().unwrap_or(0);
-    let nodes = seen["nodes"].as_array().into_iter().flatten();
+fn level(seen: &Cluster) -> Finding {
+    let used = seen.level;
     // The level of an unresponsive node is unknown.
-    let known = nodes.map(|node| node["level"].as_u64().unwrap_or(used));
+    let known = seen.nodes.iter().map(|node| node.level.unwrap_or(used));
     let known = known.min().unwrap_or(used);
     match known > used {
         true => Finding::warning(
@@ -137,15 +130,15 @@ fn level(seen: &Value) -> Finding {
 
 /// Reports whether authentication is enabled. Disabled authentication is not a fault in itself, because the network may
 /// be private.
-fn users(seen: &Value, auth: &Value) -> Finding {
-    let is_reached = any_node(seen, |node| {
-        let address = node["client_address"].as_str().unwrap_or_default();
+fn users(seen: &Cluster, auth: &Auth) -> Finding {
+    let is_reached = seen.nodes.iter().any(|node| {
+        let address = node.client_address.as_str();
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_matches(['[', ']']);
         let ip = host.parse::<std::net::IpAddr>();
         host != "localhost" && !ip.is_ok_and(|ip| ip.is_loopback())
     });
-    let finding_text = match (auth["enabled"] == true, is_reached) {
+    let finding_text = match (auth.enabled, is_reached) {
         (true, _) => "authentication is enabled",
         (false, false) => "authentication is disabled: any user on this machine has full access",
         (false, true) => {
@@ -157,26 +150,23 @@ fn users(seen: &Value, auth: &Value) -> Finding {
 }
 
 /// Checks whether replicas and leaders are balanced across the live nodes.
-fn balance(seen: &Value, is_paused: bool) -> Vec<Finding> {
-    let nodes = seen["nodes"].as_array().into_iter().flatten();
-    let nodes = nodes.filter(|node| node["state"] == "up" && node["roles"]["shard"] == true);
-    let nodes: Vec<&Value> = nodes.collect();
-    let ends = |what: &str| {
-        let of = |node: &&&Value| node[what].as_u64().unwrap_or(0);
-        let least = nodes.iter().min_by_key(of)?;
-        let most = nodes.iter().max_by_key(of)?;
+fn balance(seen: &Cluster, is_paused: bool) -> Vec<Finding> {
+    let is_live = |it: &&Node| it.state == NodeState::Up && it.roles.shard;
+    let nodes: Vec<&Node> = seen.nodes.iter().filter(is_live).collect();
+    let ends = |what: &str, count: fn(&Node) -> u64| {
+        let least = nodes.iter().min_by_key(|it| count(it))?;
+        let most = nodes.iter().max_by_key(|it| count(it))?;
+        let (high, low) = (count(most), count(least));
         let why = format!(
-            "node {} has {} {what}, node {} has {}",
-            most["node"],
-            of(&most),
-            least["node"],
-            of(&least)
+            "node {} has {high} {what}, node {} has {low}",
+            most.node, least.node
         );
-        Some((of(&most) - of(&least), why))
+        Some((high - low, why))
     };
-    let mean = seen["groups"].as_array().map_or(0, Vec::len) / nodes.len().max(1);
-    let replicas = ends("replicas").filter(|(apart, _)| *apart >= REPLICAS_APART);
-    let leads = ends("leads").filter(|(apart, _)| *apart >= LEADS_APART.max(mean as u64));
+    let mean = seen.groups.len() / nodes.len().max(1);
+    let replicas = ends("replicas", |it| it.replicas).filter(|(apart, _)| *apart >= REPLICAS_APART);
+    let leads =
+        ends("leads", |it| it.leads).filter(|(apart, _)| *apart >= LEADS_APART.max(mean as u64));
     let mut found = Vec::new();
     if is_paused {
         let why = "automatic rebalancing is paused by an operator";
@@ -199,23 +189,24 @@ fn balance(seen: &Value, is_paused: bool) -> Vec<Finding> {
 }
 
 /// Reports the hot or large directories that overload their groups, and why they are not split.
-fn skew(blockers: &Value) -> Vec<Finding> {
-    let blockers = blockers.as_array().into_iter().flatten();
-    let skewed = blockers.filter(|blocker| blocker["skew"] == true);
-    let found = skewed.map(|blocker| {
-        let text = |name: &str| blocker[name].as_str().unwrap_or_default();
-        let why = format!("{}: {}", text("what"), text("why"));
-        Finding::warning("skew", why, text("remedy"))
+fn skew(blockers: Vec<Held>) -> Vec<Finding> {
+    let found = blockers.into_iter().filter(|it| it.skew).map(|it| {
+        let why = format!("{}: {}", it.what, it.why);
+        Finding::warning("skew", why, &it.remedy.unwrap_or_default())
     });
     found.collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::super::finding::Severity;
     use super::*;
+
+    fn parsed<T: DeserializeOwned>(json: Value) -> T {
+        serde_json::from_value(json).unwrap()
+    }
 
     fn node(number: u64, replicas: u64, leads: u64) -> Value {
         json!({
@@ -224,16 +215,16 @@ mod tests {
         })
     }
 
-    fn seen(nodes: &[Value]) -> Value {
-        json!({"problems": [], "level": 2, "nodes": nodes, "groups": vec![Value::Null; 6]})
+    fn seen(nodes: &[Value]) -> Cluster {
+        parsed(json!({"level": 2, "nodes": nodes, "groups": vec![json!({}); 6]}))
     }
 
     #[test]
     fn problems_keep_their_severity_and_advice() {
-        let found = health(&json!({"problems": [
+        let found = health(&parsed(json!({"problems": [
             {"status": "unavailable", "problem": "no leader", "advice": "start nodes"},
             {"status": "degraded", "problem": "node 3 is silent", "advice": "start it"},
-        ]}));
+        ]})));
         assert_eq!(
             found[0],
             Finding::critical("cluster", "no leader", "start nodes")
@@ -244,10 +235,10 @@ mod tests {
 
     #[test]
     fn only_skew_blockers_are_reported() {
-        let found = skew(&json!([
+        let found = skew(parsed(json!([
             {"what": "a key range of group 1", "why": "it is being copied", "remedy": null},
             {"what": "the hot directory `/a/`", "why": "it is pinned", "remedy": "unpin it", "skew": true},
-        ]));
+        ])));
         let why = "the hot directory `/a/`: it is pinned";
         assert_eq!(found, [Finding::warning("skew", why, "unpin it")]);
     }
@@ -256,10 +247,10 @@ mod tests {
     fn unfinalized_upgrade_causes_a_warning() {
         let mut cluster = seen(&[node(1, 6, 2), node(2, 6, 2)]);
         assert_eq!(level(&cluster).severity, Severity::Ok);
-        cluster["level"] = json!(1);
+        cluster.level = 1;
         assert_eq!(level(&cluster).severity, Severity::Warning);
         // An unresponsive node may run an older release.
-        cluster["nodes"][1]["level"] = Value::Null;
+        cluster.nodes[1].level = None;
         assert_eq!(level(&cluster).severity, Severity::Ok);
     }
 
@@ -267,7 +258,7 @@ mod tests {
     fn reports_when_reachable_without_auth() {
         let finding_for = |address: &str, is_on: bool| {
             let seen = json!({ "nodes": [{ "client_address": address }] });
-            users(&seen, &json!({ "enabled": is_on })).why
+            users(&parsed(seen), &parsed(json!({ "enabled": is_on }))).why
         };
         assert!(finding_for("127.0.0.1:7400", false).contains("on this machine"));
         assert!(finding_for("[::1]:7400", false).contains("on this machine"));
@@ -284,7 +275,7 @@ mod tests {
         assert_eq!(found.len(), 2);
         assert_eq!(found[0].why, "node 2 has 6 replicas, node 3 has 3");
         // A draining node is expected to have no replicas.
-        uneven["nodes"][2]["state"] = json!("draining");
+        uneven.nodes[2].state = NodeState::Draining;
         assert_eq!(balance(&uneven, false)[0].severity, Severity::Ok);
         assert_eq!(balance(&uneven, true)[0].severity, Severity::Warning);
     }

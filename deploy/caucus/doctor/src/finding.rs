@@ -2,12 +2,10 @@
 
 use std::fmt::Write as _;
 
-use serde::Serialize;
-use serde_json::{Value, json};
+use caucus_cli::views::{DoctorFinding, DoctorReport};
 
 /// The severity of a finding.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Severity {
     /// No problem.
     Ok,
@@ -28,7 +26,7 @@ impl Severity {
 }
 
 /// The result of one check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Finding {
     /// The name of the check.
     pub(super) what: String,
@@ -78,9 +76,18 @@ pub(super) fn worst(findings: &[Finding]) -> Severity {
     all.max().unwrap_or(Severity::Ok)
 }
 
-/// Returns the findings as JSON.
-pub(super) fn to_json(findings: &[Finding]) -> Value {
-    json!({ "status": worst(findings), "findings": findings })
+/// Returns the findings for the JSON output and the terminal view.
+pub(super) fn to_report(findings: &[Finding]) -> DoctorReport {
+    let shown = |it: &Finding| DoctorFinding {
+        remedy: it.remedy.clone(),
+        severity: it.severity.name().to_owned(),
+        what: it.what.clone(),
+        why: it.why.clone(),
+    };
+    DoctorReport {
+        findings: findings.iter().map(shown).collect(),
+        status: worst(findings).name().to_owned(),
+    }
 }
 
 /// Formats the findings as text: one line each, with the remedy below it.
@@ -116,8 +123,8 @@ mod tests {
              \x20                 → set it\n\
              ok        disks   they are fast\n"
         );
-        let to_json = to_json(&findings);
-        assert_eq!(to_json["status"], "warning");
-        assert_eq!(to_json["findings"][1]["remedy"], Value::Null);
+        let report = to_report(&findings);
+        assert_eq!(report.status, "warning");
+        assert_eq!(report.findings[1].remedy, None);
     }
 }

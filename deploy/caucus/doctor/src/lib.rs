@@ -31,7 +31,7 @@ use caucus_cli::run::block_on_main_thread;
 use caucus_cli::terminal::progress;
 use caucus_server::server::ConfigArgs;
 
-use self::finding::{Severity, to_json, to_text, worst};
+use self::finding::{Severity, to_report, to_text, worst};
 use self::machine::LocalMachine;
 
 const ENDPOINT: &str = "http://127.0.0.1:7400";
@@ -120,9 +120,9 @@ async fn examine(args: Args) -> Result<(), Fatal> {
     drop(spinner);
     findings.sort_by_key(|finding| Reverse(finding.severity));
     match args.output {
-        form if form.is_terminal_view() => form.print(&to_json(&findings))?,
+        form if form.is_terminal_view() => form.print(&to_report(&findings))?,
         OutputFormat::Table => print_bytes(to_text(&findings).as_bytes())?,
-        OutputFormat::Json | OutputFormat::Yaml => args.output.print(&to_json(&findings))?,
+        OutputFormat::Json | OutputFormat::Yaml => args.output.print(&to_report(&findings))?,
     }
     match worst(&findings) {
         Severity::Ok => Ok(()),

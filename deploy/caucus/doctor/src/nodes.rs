@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use caucus_cli::endpoints::{Ask, Cluster, SignIn, TlsArgs};
+use caucus_http_types::cluster::Node;
 use futures::future::join_all;
 use hyper::Method;
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::samples::{Samples, ScrapePair};
@@ -31,17 +31,14 @@ pub(super) struct NodeMetrics {
     pub(super) uncertain: f64,
 }
 
-/// Scrapes each node in a `/v1/cluster` response twice, except for suspect nodes. TLS is used if the configured
+/// Scrapes each node twice, except for suspect nodes. TLS is used if the configured
 /// endpoints use it.
-pub(super) async fn watch(cluster: &Value, options: &Cluster, watch: Duration) -> Vec<ScrapedNode> {
+pub(super) async fn watch(nodes: &[Node], options: &Cluster, watch: Duration) -> Vec<ScrapedNode> {
     let begun = Instant::now();
-    let nodes = cluster["nodes"].as_array().into_iter().flatten();
-    let nodes = nodes.filter(|node| node["suspect"] != true);
-    let nodes = nodes.filter_map(|node| {
-        let address = node["client_address"].as_str()?;
-        let address = Some(address).filter(|address| !address.is_empty())?;
-        Some((node["node"].as_u64()?, address.to_owned()))
-    });
+    let nodes = nodes
+        .iter()
+        .filter(|it| it.suspect != Some(true) && !it.client_address.is_empty());
+    let nodes = nodes.map(|it| (it.node.into(), it.client_address.clone()));
     let nodes: Vec<(u64, String)> = nodes.collect();
     let has = |prefix: &str| options.endpoints.iter().any(|url| url.starts_with(prefix));
     // Without a scheme, the TLS options decide, as for the given endpoints.

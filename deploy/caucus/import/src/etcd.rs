@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use caucus_api::range::successor;
 use caucus_backup::{Error, exceeded_limit};
-use caucus_cli::backup::{MetadataRestore, RecordedRestore};
+use caucus_cli::backup::{MetadataRestore, RecordedRestore, RestoreSummary};
 use caucus_cli::endpoints::{Cluster, SourceTlsArgs};
 use caucus_cli::fatal::Fatal;
 use caucus_cli::notice;
@@ -26,7 +26,6 @@ use caucus_etcd::mvccpb::KeyValue;
 use futures::StreamExt as _;
 use indicatif::{ProgressBar, ProgressStyle};
 use prost::Message as _;
-use serde_json::json;
 use tonic::{Code, Status};
 
 use super::state::State;
@@ -145,10 +144,12 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         import_accounts(&args, &source, &target).await?;
         count(&target, &args.prefix, 0).await?;
         let keys = rehearse(&args, &source, state.clone()).await?;
-        return args.output.print(&json!({
-            "keys": keys,
-            "revision": state.revision,
-        }));
+        let summary = RestoreSummary {
+            keys: Some(keys),
+            revision: state.revision.try_into().ok(),
+            ..RestoreSummary::default()
+        };
+        return summary.print(args.output);
     }
     let total = match state.after {
         None => first.count,
@@ -474,13 +475,15 @@ impl EtcdImport<'_> {
     async fn end(self) -> Result<(), Fatal> {
         self.progress.bar.finish_and_clear();
         let there = count(&self.target, &self.args.prefix, 0).await?.count;
-        self.args.output.print(&json!({
-            "copied": self.state.copied,
-            "failed": self.failed,
-            "with_lease": self.state.leased,
-            "revision": self.state.revision,
-            "keys_in_cluster": there,
-        }))?;
+        let summary = RestoreSummary {
+            copied: Some(self.state.copied),
+            failed: Some(self.failed),
+            with_lease: Some(self.state.leased),
+            revision: self.state.revision.try_into().ok(),
+            keys_in_cluster: there.try_into().ok(),
+            ..RestoreSummary::default()
+        };
+        summary.print(self.args.output)?;
         if self.state.leased > 0 && !self.args.quiet {
             let done = match self.args.skip_leased {
                 true => "were skipped",

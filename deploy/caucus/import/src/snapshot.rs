@@ -68,7 +68,7 @@ pub(super) async fn run(file: &Path, args: &Args) -> Result<(), Fatal> {
     if !args.prefix.is_empty() && !metadata.users.is_empty() {
         accounts::warn_of_omission("--prefix imports only keys");
     }
-    args.output.print(&done)
+    done.print(args.output)
 }
 
 fn open(path: &Path) -> Result<Database, String> {

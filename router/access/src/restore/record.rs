@@ -6,7 +6,9 @@ use caucus_ring::FormatLevel;
 use caucus_router::Completion;
 use tokio::time::Instant;
 
-use crate::{AccountChangeError, AuthAction, ContentsError, Frontend};
+use crate::{
+    AccountChangeError, AuthAction, BackupSelection, ContentsError, Frontend, RESTORED_REVISION_MAX,
+};
 
 impl Frontend {
     /// Returns the number of unfinished restores and imports that this node knows of.
@@ -122,8 +124,23 @@ impl Frontend {
         restores.generation(self.shared.router.lost_node_count())
     }
 
-    /// Whether a group recovery has declared a node of this cluster lost.
-    pub fn was_recovered(&self) -> bool {
-        self.shared.router.lost_node_count() > 0
+    /// Binds a client's selection to the current generation unless it names one, and returns the current generation.
+    pub async fn bind_generation(
+        &self,
+        wanted: &mut BackupSelection,
+        deadline: Instant,
+    ) -> Result<u64, ContentsError> {
+        let generation = self.generation(deadline).await?;
+        // A client of an earlier release states no generation, so it may be continuing a backup from before a group
+        // recovery. A read after the highest revision only asks for the cluster ID.
+        let continues = wanted
+            .after
+            .is_some_and(|after| after.0 <= RESTORED_REVISION_MAX)
+            || !wanted.from.is_empty();
+        if wanted.generation.is_none() && continues && self.shared.router.lost_node_count() > 0 {
+            return Err(ContentsError::HistoryReplaced);
+        }
+        wanted.generation.get_or_insert(generation);
+        Ok(generation)
     }
 }

@@ -16,6 +16,7 @@ use caucus_api::shard::{Item, MovedLease, RequestCursor, RequestPage};
 use caucus_api::standby::{
     PrimaryAccounts, PrimaryDemoted, PrimaryHead, PrimaryLeases, PrimaryRequests,
 };
+use caucus_ring::wire::RuleEntry;
 use caucus_sdk::encoded;
 use prost::Message;
 use tokio::sync::Mutex;
@@ -53,6 +54,12 @@ impl PrimarySource {
             options: options.clone(),
             accounts: Mutex::default(),
         })
+    }
+
+    /// Returns the primary's routing rules to the cluster `follower`.
+    pub async fn routing_rules(&self, follower: u64) -> Result<Vec<RuleEntry>, SourceError> {
+        self.head(follower).await?;
+        Ok(self.accounts().await?.rules.clone())
     }
 
     async fn primary_head(&self, follower: u64) -> Result<PrimaryHead, SourceError> {

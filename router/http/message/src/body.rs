@@ -1,6 +1,7 @@
 //! Parses JSON request bodies. Errors name the field and the expected type.
 
-use serde::de::{Deserialize, Deserializer};
+pub use caucus_http_types::or_default;
+use serde::de::Deserialize;
 
 use super::explain::explain;
 use super::problem::{Code, Problem};
@@ -48,16 +49,6 @@ pub fn text(json: &[u8]) -> Result<&str, String> {
         };
         format!("not UTF-8 from byte {} on{hint}", error.valid_up_to())
     })
-}
-
-/// Treats `null` like an omitted field; use it as `deserialize_with` together with `default`. Go encodes an empty list
-/// as `null`.
-pub fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
-where
-    D: Deserializer<'de>,
-    T: Deserialize<'de> + Default,
-{
-    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The problem that reports each error of a recipe, a lease or a backup.
 
-use caucus_access::ContentsError;
+use caucus_access::{ContentsError, RestoreError};
 use caucus_recipes::queue::AttemptFailure;
 use caucus_recipes::{barriers, config, counters, elections, locks, members, services, topics};
 use caucus_router::LeaseError;
@@ -143,6 +143,18 @@ impl From<topics::Error> for Problem {
     }
 }
 
+impl From<caucus_recipes::undo::Error> for Problem {
+    fn from(error: caucus_recipes::undo::Error) -> Problem {
+        use caucus_recipes::undo::Error;
+        let code = match error {
+            Error::Store(error) => return error.into(),
+            Error::TargetAboveBase => Code::InvalidRequest,
+            Error::Restored(_) | Error::Compacted { .. } => Code::Compacted,
+        };
+        Problem::new(code, error.to_string())
+    }
+}
+
 impl From<LeaseError> for Problem {
     fn from(error: LeaseError) -> Problem {
         match error {
@@ -162,6 +174,23 @@ impl From<ContentsError> for Problem {
             ContentsError::Silent => Problem::new(Code::Unavailable, error.to_string()),
             ContentsError::Store(error) => error.into(),
             ContentsError::Lease(error) => error.into(),
+        }
+    }
+}
+
+impl From<RestoreError> for Problem {
+    fn from(error: RestoreError) -> Problem {
+        match error {
+            RestoreError::Invalid(why) => invalid(why),
+            RestoreError::KeyLength(bytes) => crate::key::bad_length(bytes),
+            RestoreError::TooLarge(why) => Problem::new(Code::ValueTooLarge, why),
+            RestoreError::Occupied(why) => Problem::new(Code::Exists, why),
+            RestoreError::MixedVersions(why) => Problem::new(Code::MixedVersions, why),
+            RestoreError::Forbidden(why) => Problem::new(Code::PermissionDenied, why),
+            RestoreError::Impossible(why) => Problem::new(Code::Impossible, why),
+            RestoreError::Unavailable(why) => Problem::new(Code::Unavailable, why),
+            RestoreError::Lease(error) => error.into(),
+            RestoreError::Store(error) => error.into(),
         }
     }
 }

@@ -68,7 +68,7 @@ const PARAMS: &[(&str, Schema, &str)] = &[
     ),
     ("group", number, "only this group"),
     ("healthy", flag, "exclude critical instances"),
-    ("history", presence_flag, "list the versions, newest first"),
+    ("history", flag, "list the versions, newest first"),
     (
         "if_version",
         number,
@@ -141,7 +141,7 @@ const PARAMS: &[(&str, Schema, &str)] = &[
     ("version", from_one, "read this version"),
     (
         "watch",
-        presence_flag,
+        flag,
         "stream the current state, then each publication",
     ),
 ];
@@ -154,7 +154,7 @@ fn flag() -> Value {
     json!({ "type": "boolean" })
 }
 
-/// Returns the schema of a parameter whose presence alone enables it.
+/// Returns the schema of a flag that selects another write, which refuses the value `false`.
 fn presence_flag() -> Value {
     json!({ "type": "boolean", "enum": [true] })
 }
@@ -200,7 +200,7 @@ pub fn segment(name: &str) -> (Value, &'static str, Value) {
 }
 
 /// Returns the description of a response field whose name is not self-explanatory.
-pub(crate) fn field(name: &str) -> Option<&'static str> {
+pub fn field(name: &str) -> Option<&'static str> {
     Some(match name {
         "acked" => "the first unacknowledged offset",
         "arc_share" => "the share of the ring, from 0 to 1",

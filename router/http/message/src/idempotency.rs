@@ -1,9 +1,10 @@
-//! The `Idempotency-Key` header.
+//! The `Idempotency-Key` header, and the fingerprint of an atomic write.
 
 use caucus_access::Frontend;
 use caucus_router::IdempotencyKey;
 use http::request::Parts;
 
+use super::params::{Params, TIMEOUT};
 use super::problem::{Code, Problem};
 
 /// The name of the header.
@@ -13,14 +14,62 @@ pub const GENERATION: &str = "caucus-generation";
 /// The maximum length of an idempotency key.
 const NAME_BYTES_MAX: usize = 255;
 
-/// Returns the request's idempotency key, if any. `scope` and `content` are as for [`IdempotencyKey::new`]. The content
-/// type and the conditional headers are added to the content.
-pub fn name(
-    frontend: &Frontend,
-    parts: &Parts,
-    scope: &[&[u8]],
-    content: &[&[u8]],
-) -> Result<Option<IdempotencyKey>, Problem> {
+/// What an atomic write contributes to its idempotency key.
+pub struct WriteIdentity<'a> {
+    /// As for [`IdempotencyKey::new`]. The scope of a write with `key64` contains the decoded key.
+    pub scope: &'a [&'a [u8]],
+    /// `None` for the deletion of a key, unless its body has a condition.
+    pub body: Option<&'a [u8]>,
+    /// The query.
+    pub params: &'a Params<'a>,
+    /// The parts whose concatenation replaces the body and the parameters below format level 14. `None` if the fingerprint
+    /// is the same at every level.
+    pub legacy: Option<&'a [&'a [u8]]>,
+}
+
+impl<'a> WriteIdentity<'a> {
+    /// Returns the request's idempotency key, if it has the header.
+    pub fn key(
+        &self,
+        frontend: &Frontend,
+        parts: &Parts,
+    ) -> Result<Option<IdempotencyKey>, Problem> {
+        let Some(name) = header(parts)? else {
+            return Ok(None);
+        };
+        let headers = ["content-type", "if-match", "if-none-match"].map(|name| {
+            let value = parts.headers.get(name);
+            value.map_or(&b""[..], |value| value.as_bytes())
+        });
+        let content = self.content(&headers);
+        Ok(Some(match self.legacy.map(<[_]>::concat) {
+            None => frontend.idempotency_key(self.scope, name, &content),
+            Some(legacy) => {
+                let legacy = [&headers[..], &[&legacy[..]]].concat();
+                frontend.idempotency_key_with_legacy(self.scope, name, &content, &legacy)
+            }
+        }))
+    }
+
+    /// Returns the canonical content: the headers, the body, and the decoded value of each allowed parameter in the order
+    /// of the names. An absent parameter has an empty value, so that a legacy fingerprint without parameters never matches
+    /// a canonical one. **A new parameter of an atomic write therefore changes its stored fingerprints.**
+    fn content(&self, headers: &[&'a [u8]]) -> Vec<&'a [u8]> {
+        let allowed = self.params.allowed().iter().copied();
+        let names = allowed.filter(|name| !matches!(*name, TIMEOUT | "key64"));
+        let mut content = Vec::with_capacity(headers.len() + 1 + names.clone().count());
+        content.extend(headers.iter().copied().chain(self.body));
+        let mut next = names.clone().min();
+        while let Some(name) = next {
+            content.push(self.params.get(name).unwrap_or_default());
+            next = names.clone().filter(|later| *later > name).min();
+        }
+        content
+    }
+}
+
+/// Returns the value of the header, if any.
+pub fn header(parts: &Parts) -> Result<Option<&[u8]>, Problem> {
     let mut given = parts.headers.get_all(HEADER).iter();
     let Some(name) = given.next().map(|name| name.as_bytes()) else {
         return Ok(None);
@@ -31,17 +80,36 @@ pub fn name(
             format!("Idempotency-Key must be given once and be 1 to {NAME_BYTES_MAX} bytes long"),
         ));
     }
-    let header = |name: &str| {
-        parts
-            .headers
-            .get(name)
-            .map_or(&b""[..], |value| value.as_bytes())
-    };
-    let mut all = vec![
-        header("content-type"),
-        header("if-match"),
-        header("if-none-match"),
-    ];
-    all.extend(content);
-    Ok(Some(frontend.idempotency_key(scope, name, &all)))
+    Ok(Some(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::query::tests::query;
+
+    /// Stored fingerprints depend on this form.
+    #[test]
+    fn the_canonical_content_is_stable() {
+        for (text, allowed, expected) in [
+            ("timeout=1", &["timeout"][..], "h|body"),
+            ("key64=YQ", &["timeout", "lease", "key64"], "h|body|"),
+            ("lease=%37", &["timeout", "lease", "key64"], "h|body|7"),
+            (
+                "c=x+y&timeout=1&a=1",
+                &["timeout", "c", "b", "a"],
+                "h|body|1||x y",
+            ),
+        ] {
+            let query = query(text);
+            let identity = WriteIdentity {
+                scope: &[],
+                body: Some(b"body"),
+                params: &query.check(allowed).unwrap(),
+                legacy: None,
+            };
+            let content = identity.content(&[b"h"]).join(&b'|');
+            assert_eq!(content, expected.as_bytes(), "{text}");
+        }
+    }
 }

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use caucus_api::shard::Record;
+use caucus_http_types::Json;
 
 use super::lease;
 use super::media::{self, JsonFault};
@@ -144,6 +145,22 @@ impl<'a> ObjectWriter<'a> {
         out.extend_from_slice(STANDARD.encode(value).as_bytes());
         out.push(b'"');
     }
+}
+
+/// Returns the fields `value`, `value64` and `content_type` of a stored value, as [`ObjectWriter::typed`] writes them.
+pub fn value_fields(content_type: &str, value: &[u8]) -> (Json, Option<String>, String) {
+    let checked = media::check_typed(content_type, value);
+    let name = match checked {
+        Some(Err(JsonFault::Malformed(_))) => media::BYTES,
+        _ => media::name(content_type),
+    };
+    let json = match checked {
+        Some(Ok(())) => Json::parse(value),
+        Some(Err(JsonFault::Unreadable(_))) => Json::default(),
+        _ => std::str::from_utf8(value).map_or(Json::default(), Json::string),
+    };
+    let base64 = json.is_absent().then(|| STANDARD.encode(value));
+    (json, base64, name.to_owned())
 }
 
 /// Writes an object, with `write` producing its fields.

@@ -93,22 +93,21 @@ pub fn base64(text: &[u8]) -> Result<Bytes, Problem> {
 
 /// Validates the length of a key.
 pub fn checked(key: Bytes) -> Result<Bytes, Problem> {
-    if key.is_empty() {
-        return Err(Problem::new(
-            Code::KeyEmpty,
-            "a key must have at least one byte",
-        ));
+    match key.len() {
+        1..=KEY_BYTES_MAX => Ok(key),
+        bytes => Err(bad_length(bytes)),
     }
-    if key.len() > KEY_BYTES_MAX {
-        return Err(Problem::new(
+}
+
+/// Returns the error for a key that is empty or too long.
+pub(crate) fn bad_length(bytes: usize) -> Problem {
+    match bytes {
+        0 => Problem::new(Code::KeyEmpty, "a key must have at least one byte"),
+        _ => Problem::new(
             Code::KeyTooLong,
-            format!(
-                "a key may have at most {KEY_BYTES_MAX} bytes, but this one has {}",
-                key.len()
-            ),
-        ));
+            format!("a key may have at most {KEY_BYTES_MAX} bytes, but this one has {bytes}"),
+        ),
     }
-    Ok(key)
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ pub mod media;
 pub mod params;
 pub mod payload;
 pub mod problem;
+pub mod query;
 pub mod reply;
 pub mod schema;
 pub mod static_file;

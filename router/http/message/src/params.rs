@@ -1,6 +1,5 @@
-//! Strict parsing of query strings: an unknown parameter is an error.
+//! Typed access to the query parameters that an operation allows.
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use caucus_ring::Revision;
@@ -8,10 +7,13 @@ use caucus_router::RouterOptions;
 use http::HeaderName;
 use http::request::Parts;
 
-use super::key::percent_decode;
 use super::lease;
 use super::problem::{Code, Problem};
+pub use super::query::form_decode;
+use super::query::{self, Query};
 
+/// The parameter for the request timeout in seconds.
+pub(crate) const TIMEOUT: &str = "timeout";
 /// The header for the request timeout in seconds. The `timeout` parameter takes precedence.
 const TIMEOUT_HEADER: &str = "caucus-timeout";
 static CLIENT_TIMEOUT_HEADER: HeaderName = HeaderName::from_static("caucus-client-timeout-ms");
@@ -20,48 +22,35 @@ static CLIENT_TIMEOUT_HEADER: HeaderName = HeaderName::from_static("caucus-clien
 #[derive(Debug, Clone, Copy)]
 pub struct AdmissionWait(pub Duration);
 
-/// The query parameters of one request.
-#[derive(Debug, Default)]
+/// A query that has passed [`Query::check`].
+#[derive(Debug)]
 pub struct Params<'a> {
-    given: Vec<Param<'a>>,
+    query: &'a Query,
+    allowed: &'a [&'static str],
 }
 
-#[derive(Debug)]
-struct Param<'a> {
-    name: &'static str,
-    raw: &'a str,
-    value: Cow<'a, [u8]>,
+impl Default for Params<'_> {
+    fn default() -> Self {
+        Params::new(&query::EMPTY, &[])
+    }
 }
 
 impl<'a> Params<'a> {
-    /// Parses a query string. Only `allowed` names may occur, each at most once.
-    pub fn parse(query: Option<&'a str>, allowed: &[&'static str]) -> Result<Params<'a>, Problem> {
-        let mut given: Vec<Param<'a>> = Vec::new();
-        let pairs = query.unwrap_or("").split('&');
-        for pair in pairs.filter(|pair| !pair.is_empty()) {
-            let (name, raw) = pair.split_once('=').unwrap_or((pair, ""));
-            let Some(name) = allowed.iter().find(|known| **known == name) else {
-                return Err(unknown(name, allowed));
-            };
-            if given.iter().any(|known| known.name == *name) {
-                return Err(Problem::new(
-                    Code::BadQueryValue,
-                    format!("`{name}` is given twice"),
-                ));
-            }
-            given.push(Param {
-                name,
-                raw,
-                value: form_decode(raw)?,
-            });
-        }
-        Ok(Params { given })
+    #[inline]
+    pub(crate) fn new(query: &'a Query, allowed: &'a [&'static str]) -> Params<'a> {
+        Params { query, allowed }
+    }
+
+    /// Returns the names of the parameters that the operation allows.
+    #[inline]
+    pub(crate) fn allowed(&self) -> &'a [&'static str] {
+        self.allowed
     }
 
     /// Returns the decoded bytes of a parameter.
     #[inline]
     pub fn get(&self, name: &str) -> Option<&[u8]> {
-        self.find(name).map(|param| &*param.value)
+        self.query.find(name)?.value
     }
 
     /// Returns a parameter as UTF-8 text.
@@ -72,12 +61,7 @@ impl<'a> Params<'a> {
 
     /// Returns a parameter without decoding it.
     pub fn raw(&self, name: &str) -> Option<&'a str> {
-        self.find(name).map(|param| param.raw)
-    }
-
-    #[inline]
-    fn find(&self, name: &str) -> Option<&Param<'a>> {
-        self.given.iter().find(|param| param.name == name)
+        Some(self.query.find(name)?.raw.unwrap_or_default())
     }
 
     /// Parses a boolean flag. A bare name, `=true` and `=1` mean true.
@@ -145,7 +129,7 @@ impl<'a> Params<'a> {
             .headers
             .get(TIMEOUT_HEADER)
             .map(|value| value.as_bytes());
-        let Some(value) = self.get("timeout").or(header) else {
+        let Some(value) = self.get(TIMEOUT).or(header) else {
             return Ok(client_timeout(parts).map_or(options.timeout, |it| it.min(options.timeout)));
         };
         let seconds = std::str::from_utf8(value)
@@ -155,7 +139,7 @@ impl<'a> Params<'a> {
         match seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()) {
             Some(timeout) if !timeout.is_zero() && timeout <= max => Ok(after_wait(parts, timeout)),
             Some(_) | None => Err(impossible(
-                "timeout",
+                TIMEOUT,
                 &format!(
                     "a number of seconds, more than 0 and at most {}",
                     max.as_secs_f64()
@@ -178,14 +162,16 @@ fn client_timeout(parts: &Parts) -> Option<Duration> {
 }
 
 /// Returns the timeout that the client has set, if it is valid. The handler reports a malformed one.
-pub fn declared_timeout(parts: &Parts, options: &RouterOptions) -> Option<Duration> {
-    let mut pairs = parts.uri.query().unwrap_or_default().split('&');
-    let pair = pairs.find(|pair| pair.starts_with("timeout="));
-    if pair.is_none() && !parts.headers.contains_key(TIMEOUT_HEADER) {
+pub fn declared_timeout(query: &Query, parts: &Parts, options: &RouterOptions) -> Option<Duration> {
+    if query.find(TIMEOUT).is_none() && !parts.headers.contains_key(TIMEOUT_HEADER) {
         return client_timeout(parts);
     }
-    let params = Params::parse(pair, &["timeout"]).ok()?;
-    params.timeout(parts, options).ok()
+    valid_timeout(query, parts, options)
+}
+
+/// Returns the timeout of a request whose query has not been checked, or `None` if the timeout is malformed.
+pub fn valid_timeout(query: &Query, parts: &Parts, options: &RouterOptions) -> Option<Duration> {
+    Params::new(query, &[]).timeout(parts, options).ok()
 }
 
 /// Returns the error for an invalid parameter value.
@@ -193,68 +179,41 @@ pub fn impossible(name: &str, wanted: &str) -> Problem {
     Problem::new(Code::BadQueryValue, format!("`{name}` must be {wanted}"))
 }
 
-fn unknown(name: &str, allowed: &[&'static str]) -> Problem {
-    // Truncate the name, which is arbitrary client input.
-    let name: String = name.chars().take(64).collect();
-    let allowed = if allowed.is_empty() {
-        "none".to_owned()
-    } else {
-        allowed.join(", ")
-    };
-    Problem::new(
-        Code::UnknownQueryParameter,
-        format!("unknown parameter `{name}`; allowed parameters: {allowed}"),
-    )
-}
-
-/// Decodes a value as HTML forms encode it, where `+` is a space.
-pub fn form_decode(value: &str) -> Result<Cow<'_, [u8]>, Problem> {
-    if !value.contains('+') {
-        return percent_decode(value);
-    }
-    let spaced = value.replace('+', " ");
-    Ok(Cow::Owned(percent_decode(&spaced)?.into_owned()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn code(query: &str) -> Code {
-        Params::parse(Some(query), &["a", "b"]).unwrap_err().code
-    }
+    use crate::query::tests::query;
 
     #[test]
     fn the_timeout_of_a_client_only_shortens_the_default() {
-        for (query, sent, expected_ms) in [
-            (None, "50", 50),
-            (None, "9000", 5000),
-            (None, "x", 5000),
-            (Some("timeout=7"), "50", 7000),
+        for (text, sent, expected_ms) in [
+            ("", "50", 50),
+            ("", "9000", 5000),
+            ("", "x", 5000),
+            ("timeout=7", "50", 7000),
         ] {
             let request = http::Request::builder().header("caucus-client-timeout-ms", sent);
             let (parts, ()) = request.body(()).unwrap().into_parts();
-            let params = Params::parse(query, &["timeout"]).unwrap();
+            let query = query(text);
+            let params = query.check(&["timeout"]).unwrap();
             let timeout = params.timeout(&parts, &RouterOptions::default()).unwrap();
             assert_eq!(timeout.as_millis(), expected_ms);
         }
     }
 
     #[test]
-    fn unknown_repeated_and_malformed_parameters_are_rejected() {
-        let params = Params::parse(Some("a=x+%2B%ff&b"), &["a", "b"]).unwrap();
+    fn values_are_decoded() {
+        let query = query("a=x+%2B%ff&b");
+        let params = query.check(&["a", "b"]).unwrap();
         assert_eq!(params.get("a"), Some(&b"x +\xff"[..]));
         assert_eq!(params.flag("b"), Ok(true));
         assert_eq!(params.get("c"), None);
-        assert_eq!(code("c=1"), Code::UnknownQueryParameter);
-        assert_eq!(code("a=1&a=2"), Code::BadQueryValue);
-        assert_eq!(code("a=%2"), Code::BadPercentEncoding);
-        assert!(Params::parse(None, &[]).unwrap().given.is_empty());
     }
 
     #[test]
     fn out_of_range_values_are_rejected() {
-        let params = Params::parse(Some("a=11&b=maybe"), &["a", "b"]).unwrap();
+        let query = query("a=11&b=maybe");
+        let params = query.check(&["a", "b"]).unwrap();
         assert_eq!(params.number("a", 1..=11), Ok(Some(11)));
         assert!(params.number("a", 1..=10).is_err());
         assert!(params.number("b", 1..=10).is_err());
@@ -263,7 +222,8 @@ mod tests {
 
     #[test]
     fn text_parameters_must_be_valid_utf8() {
-        let params = Params::parse(Some("a=Z%c3%bcrich&b=Z%fcrich"), &["a", "b"]).unwrap();
+        let query = query("a=Z%c3%bcrich&b=Z%fcrich");
+        let params = query.check(&["a", "b"]).unwrap();
         assert_eq!(params.text("a"), Ok(Some("Zürich")));
         assert!(params.text("b").is_err());
         assert_eq!(params.text("c"), Ok(None));

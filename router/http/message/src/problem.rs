@@ -10,7 +10,6 @@ use http::{HeaderValue, StatusCode};
 
 use super::json::{self, ObjectWriter};
 use super::reply::{self, Answer};
-use super::schema::{ObjectSchema, fields, word};
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $code:ident $name:literal $status:ident $retryable:literal $title:literal,)*) => {
@@ -323,22 +322,13 @@ impl Problem {
     }
 }
 
-/// Returns the schema of the output of [`Problem::write_fields`].
-pub fn described() -> ObjectSchema {
+/// Returns the schema of a problem's `code`.
+pub fn code_schema() -> serde_json::Value {
     let codes: Vec<&str> = Code::ALL.iter().map(|code| code.name()).collect();
-    let mut code = word(&codes.join(" "));
-    let description = Code::ALL.iter();
-    let description = description.map(|code| format!("`{}`: {}", code.name(), code.title()));
-    code["description"] = description.collect::<Vec<_>>().join("; ").into();
-    let violation = fields().texts("path field keyword message");
-    fields()
-        .texts("type title detail")
-        .numbers("status")
-        .has("code", code)
-        .booleans("retryable")
-        .has("outcome?", word("not_applied unknown"))
-        .numbers("found_revision?")
-        .list("violations?", violation.named("SchemaViolation"))
+    let titles = Code::ALL.iter();
+    let titles = titles.map(|code| format!("`{}`: {}", code.name(), code.title()));
+    let description = titles.collect::<Vec<_>>().join("; ");
+    serde_json::json!({ "type": "string", "enum": codes, "description": description })
 }
 
 /// Returns the error for an invalid body, parameter or field.

@@ -1,12 +1,15 @@
 //! Builders for successful responses.
 
+use std::marker::PhantomData;
+
 use bytes::Bytes;
 use caucus_api::shard::Position;
 use caucus_ring::{NodeId, Revision};
 use caucus_router::NodeHint;
-use http::header::{CONTENT_TYPE, ETAG, HeaderName};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderName};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::{Either, Full};
+use serde::Serialize;
 
 use super::json::ObjectWriter;
 
@@ -19,6 +22,50 @@ pub type Streamed = Response<axum::body::Body>;
 /// A response body: usually one buffer, otherwise a stream.
 pub type Body = Either<Full<Bytes>, axum::body::Body>;
 
+/// A buffered response whose JSON body is a `T`. A handler that returns it declares the schema of its operation.
+pub struct Reply<T>(Answer, PhantomData<fn() -> T>);
+
+impl<T: Serialize> Reply<T> {
+    /// Returns a 200 response.
+    pub fn ok(body: &T) -> Reply<T> {
+        let body = serde_json::to_vec(body).expect("a body has only string keys");
+        Reply(json(StatusCode::OK, body), PhantomData)
+    }
+
+    /// Returns a 200 response that must not be cached, because it is specific to the caller.
+    pub fn uncached(body: &T) -> Reply<T> {
+        let (mut reply, no_store) = (Reply::ok(body), HeaderValue::from_static("no-store"));
+        reply.headers_mut().insert(CACHE_CONTROL, no_store);
+        reply
+    }
+
+    /// Returns a 200 response with a revision header.
+    pub fn at(revision: Revision, body: &T) -> Reply<T> {
+        let mut reply = Reply::ok(body);
+        set_revision(reply.headers_mut(), revision);
+        reply
+    }
+}
+
+impl<T> Reply<T> {
+    /// Replaces the status.
+    pub fn with_status(mut self, status: StatusCode) -> Reply<T> {
+        *self.0.status_mut() = status;
+        self
+    }
+
+    /// Returns the headers.
+    pub fn headers_mut(&mut self) -> &mut HeaderMap {
+        self.0.headers_mut()
+    }
+}
+
+impl<T> From<Reply<T>> for Answer {
+    fn from(reply: Reply<T>) -> Answer {
+        reply.0
+    }
+}
+
 /// The header for the store revision at which the response is valid.
 const REVISION: HeaderName = HeaderName::from_static("caucus-revision");
 const POSITION: HeaderName = HeaderName::from_static("caucus-position");
@@ -29,11 +76,6 @@ const NODE: HeaderName = HeaderName::from_static("caucus-node");
 #[inline]
 pub fn json(status: StatusCode, body: Vec<u8>) -> Answer {
     typed(status, HeaderValue::from_static("application/json"), body)
-}
-
-/// Returns a response with a JSON value.
-pub fn value(status: StatusCode, body: &serde_json::Value) -> Answer {
-    json(status, body.to_string().into_bytes())
 }
 
 /// Returns a JSON object response, with `write` producing its fields.
@@ -55,11 +97,6 @@ pub fn done_at(revision: Revision) -> Answer {
     let mut answer = empty(StatusCode::NO_CONTENT);
     set_revision(answer.headers_mut(), revision);
     answer
-}
-
-/// Returns `{"<what>": true}` with a revision header.
-pub fn true_at(what: &str, revision: Revision) -> Answer {
-    object_at(revision, |object| object.boolean(what, true))
 }
 
 /// Wraps a buffered response.

@@ -1,13 +1,12 @@
 //! The operations of authentication, users and roles.
 
+use caucus_http_types::accounts::{RoleSet, SignIn, Switch, UserSet};
 use serde_json::json;
 
-use super::{SignIn, Switch, WantedRole, WantedUser, permission};
 use crate::call::TIMEOUT;
-use crate::openapi::{self, Operation, fields, text, word};
+use crate::openapi::{self, Operation};
 use crate::problem::Code;
 
-const DUTIES: &str = "none status rebalance admin";
 const REFUSED: &[Code] = &[Code::NotSignedIn, Code::PermissionDenied];
 const CHANGED: &[Code] = &[
     Code::NotSignedIn,
@@ -27,12 +26,6 @@ pub(crate) fn operations() -> Vec<Operation> {
 }
 
 fn of_auth() -> Vec<Operation> {
-    let state = fields()
-        .booleans("enabled read_only? unlimited_watches?")
-        .numbers("version")
-        .texts("user?")
-        .has("duty", word(DUTIES));
-    let state = state.named("Auth");
     let sign_in = json!({ "user": "ann", "password": "…" });
     vec![
         openapi::get(
@@ -40,13 +33,11 @@ fn of_auth() -> Vec<Operation> {
             "/v1/auth",
             "Returns whether authentication is enabled, and the caller's identity",
         )
-        .handler(super::state)
-        .gives(200, state.clone()),
+        .handler(super::state),
         openapi::put("set_auth", "/v1/auth", "Enables or disables authentication")
             .repeated()
             .handler(super::set_auth)
             .takes::<Switch>()
-            .gives(200, state)
             .fails(CHANGED),
         openapi::post(
             "sign_in",
@@ -57,7 +48,6 @@ fn of_auth() -> Vec<Operation> {
         .handler(super::sign_in)
         .takes::<SignIn>()
         .example(sign_in.clone())
-        .gives(200, fields().texts("token").numbers("expires"))
         .fails(&[Code::NotSignedIn, Code::NotGuarded]),
         openapi::post(
             "open_session",
@@ -68,7 +58,6 @@ fn of_auth() -> Vec<Operation> {
         .handler(super::open_session)
         .takes::<SignIn>()
         .example(sign_in)
-        .gives(200, fields().numbers("expires"))
         .fails(&[Code::NotSignedIn, Code::NotGuarded]),
         openapi::delete(
             "close_session",
@@ -82,40 +71,27 @@ fn of_auth() -> Vec<Operation> {
 }
 
 fn own_permissions() -> Operation {
-    let own = fields()
-        .booleans("enabled")
-        .texts("user?")
-        .list("roles", text())
-        .has("duty", word(DUTIES))
-        .list("privileges", word("compact"))
-        .list("permissions", permission::described());
     openapi::get(
         "get_own_permissions",
         "/v1/auth/permissions",
         "Returns the caller's roles and effective permissions",
     )
     .handler(super::own::permissions)
-    .gives(200, own.named("OwnPermissions"))
     .fails(&[Code::NotSignedIn])
 }
 
 fn of_users() -> Vec<Operation> {
-    let user = fields().texts("name").booleans("has_password");
-    let user = user.list("roles", text()).booleans("sasl").named("User");
     vec![
         openapi::get("list_users", "/v1/users", "Lists users")
             .handler(super::list_users)
-            .gives(200, fields().list("users", user.clone()))
             .fails(REFUSED),
         openapi::get("get_user", "/v1/users/{user}", "A user")
             .handler(super::get_user)
-            .gives(200, user.clone())
             .fails(&[REFUSED, &[Code::UserNotFound][..]].concat()),
         openapi::put("set_user", "/v1/users/{user}", "Creates or updates a user")
             .conditional()
             .handler(super::set_user)
-            .takes::<WantedUser>()
-            .gives(200, user)
+            .takes::<UserSet>()
             .fails(CHANGED),
         openapi::delete("delete_user", "/v1/users/{user}", "Deletes a user")
             .handler(super::delete_user)
@@ -125,32 +101,17 @@ fn of_users() -> Vec<Operation> {
 }
 
 fn of_roles() -> Vec<Operation> {
-    let role = fields()
-        .texts("name")
-        .list("permissions", permission::described())
-        .has("duty", word(DUTIES))
-        .list("privileges", word("compact"))
-        .has(
-            "limits?",
-            fields()
-                .numbers("requests_per_s? watches? leases?")
-                .numbers("bytes_per_s? scanned_bytes_per_s? expensive_requests? connections?"),
-        );
-    let role = role.named("Role");
     vec![
         openapi::get("list_roles", "/v1/roles", "Lists roles")
             .handler(super::list_roles)
-            .gives(200, fields().list("roles", role.clone()))
             .fails(REFUSED),
         openapi::get("get_role", "/v1/roles/{role}", "A role")
             .handler(super::get_role)
-            .gives(200, role.clone())
             .fails(&[REFUSED, &[Code::RoleNotFound][..]].concat()),
         openapi::put("set_role", "/v1/roles/{role}", "Creates or updates a role")
             .conditional()
             .handler(super::set_role)
-            .takes::<WantedRole>()
-            .gives(200, role)
+            .takes::<RoleSet>()
             .fails(CHANGED),
         openapi::delete(
             "delete_role",

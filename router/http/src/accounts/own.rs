@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use caucus_access::AuthAction;
 use caucus_accounts::ROOT;
-use serde_json::json;
+use caucus_http_types::accounts::{OwnPermissions, Privilege};
 
-use super::{highest_privilege, json_of, permission, word_of};
+use super::{highest_privilege, permission, shown_duty};
 use crate::call::HttpCall;
 use crate::problem::Problem;
-use crate::reply::Answer;
+use crate::reply::Reply;
 
 /// Uses the accounts that this node enforces, so the route also works without a quorum.
-pub(super) async fn permissions(call: HttpCall<'_>) -> Result<Answer, Problem> {
+pub(super) async fn permissions(call: HttpCall<'_>) -> Result<Reply<OwnPermissions>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let known = frontend.enforced_accounts(deadline).await?;
     frontend.allow(AuthAction::SignedIn, deadline).await?;
@@ -32,15 +32,12 @@ pub(super) async fn permissions(call: HttpCall<'_>) -> Result<Answer, Problem> {
     }
     let may = |action| matches!(frontend.judge(&action), Some(Ok(())));
     let duty = highest_privilege(|duty| may(AuthAction::ClusterPrivilege(duty)));
-    let mut body = json!({
-        "enabled": accounts.is_on(),
-        "roles": roles,
-        "duty": word_of(duty),
-        "privileges": Vec::from_iter(may(AuthAction::Compact).then_some("compact")),
-        "permissions": permissions,
-    });
-    if let Some(name) = frontend.user_name() {
-        body["user"] = name.into();
-    }
-    Ok(json_of(&body))
+    Ok(Reply::uncached(&OwnPermissions {
+        duty: shown_duty(duty),
+        enabled: accounts.is_on(),
+        permissions,
+        privileges: Vec::from_iter(may(AuthAction::Compact).then_some(Privilege::Compact)),
+        roles: roles.to_vec(),
+        user: frontend.user_name().map(str::to_owned),
+    }))
 }

@@ -3,71 +3,44 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use caucus_access::json::name;
 use caucus_accounts::{Access, Permission};
 use caucus_api::range::prefix_end;
-use serde_json::{Value, json};
+use caucus_http_types::Key;
+use caucus_http_types::accounts::{
+    Permission as ShownPermission, PermissionAccess, PermissionFrom, PermissionSet, PermissionTo,
+    RequestedAccess,
+};
+use caucus_http_types::ring::PlainPrefix;
 
-use crate::openapi::{fields, word};
 use crate::problem::{Problem, invalid};
 
-const ACCESS: &str = "read write readwrite";
-
-/// A permission for exactly one of `key`, `prefix` and `from`. A range ends before `to`, or is unbounded without it.
-/// Binary keys go into the fields that end in `64`, as base64.
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "PermissionSet")]
-pub(super) struct Permitted {
-    access: Word,
-    key: Option<String>,
-    key64: Option<String>,
-    prefix: Option<String>,
-    prefix64: Option<String>,
-    from: Option<String>,
-    from64: Option<String>,
-    to: Option<String>,
-    to64: Option<String>,
-}
-
-#[derive(Clone, Copy, serde::Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "lowercase")]
-#[schemars(inline)]
-enum Word {
-    Read,
-    Write,
-    Readwrite,
-}
-
-impl Permitted {
-    pub(super) fn permission(self) -> Result<Permission, Problem> {
-        let access = match self.access {
-            Word::Read => Access::Read,
-            Word::Write => Access::Write,
-            Word::Readwrite => Access::ReadWrite,
-        };
-        let key = bytes(self.key, self.key64)?;
-        let prefix = bytes(self.prefix, self.prefix64)?;
-        let from = bytes(self.from, self.from64)?;
-        let to = bytes(self.to, self.to64)?;
-        let (key, range_end) = match (key, prefix, from, to) {
-            (Some(key), None, None, None) => (key, Bytes::new()),
-            (None, Some(prefix), None, None) => return Ok(Permission::below("", &prefix, access)),
-            (None, None, Some(from), to) => (from, to.unwrap_or(Bytes::from_static(&[0]))),
-            _ => {
-                return Err(invalid(
-                    "a permission needs exactly one of `key`, `prefix` and `from`; `to` is allowed only \
-                     with `from`",
-                ));
-            }
-        };
-        Ok(Permission {
-            role: String::new(),
-            key,
-            range_end,
-            access: access as i32,
-        })
-    }
+pub(super) fn requested(wanted: PermissionSet) -> Result<Permission, Problem> {
+    let access = match wanted.access {
+        RequestedAccess::Read => Access::Read,
+        RequestedAccess::Write => Access::Write,
+        RequestedAccess::Readwrite => Access::ReadWrite,
+    };
+    let key = bytes(wanted.key, wanted.key64)?;
+    let prefix = bytes(wanted.prefix, wanted.prefix64)?;
+    let from = bytes(wanted.from, wanted.from64)?;
+    let to = bytes(wanted.to, wanted.to64)?;
+    let (key, range_end) = match (key, prefix, from, to) {
+        (Some(key), None, None, None) => (key, Bytes::new()),
+        (None, Some(prefix), None, None) => return Ok(Permission::below("", &prefix, access)),
+        (None, None, Some(from), to) => (from, to.unwrap_or(Bytes::from_static(&[0]))),
+        _ => {
+            return Err(invalid(
+                "a permission needs exactly one of `key`, `prefix` and `from`; `to` is allowed only \
+                 with `from`",
+            ));
+        }
+    };
+    Ok(Permission {
+        role: String::new(),
+        key,
+        range_end,
+        access: access as i32,
+    })
 }
 
 fn bytes(text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, Problem> {
@@ -83,41 +56,43 @@ fn bytes(text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, 
     }
 }
 
-pub(super) fn described() -> Value {
-    let one = fields().has("access", word(ACCESS));
-    let one = one.texts("key? key64? prefix? prefix64? from? from64? to? to64?");
-    one.named("Permission")
-}
-
-pub(super) fn shown(permission: &Permission) -> Value {
-    let access = match permission.access() {
-        Access::Read => "read",
-        Access::Write => "write",
-        Access::ReadWrite => "readwrite",
+pub(super) fn shown(permission: &Permission) -> ShownPermission {
+    let mut shown = ShownPermission {
+        access: match permission.access() {
+            Access::Read => PermissionAccess::Read,
+            Access::Write => PermissionAccess::Write,
+            Access::ReadWrite => PermissionAccess::ReadWrite,
+        },
+        ..ShownPermission::default()
     };
-    let mut shown = json!({ "access": access });
     let (key, end) = (&permission.key, &permission.range_end);
     if end.is_empty() {
-        name(&mut shown, "key", key);
+        shown.key = Key::of(key);
     } else if key[..] == [0] && end[..] == [0] {
-        shown["prefix"] = "".into();
+        shown.prefix = PlainPrefix::of(b"");
     } else if prefix_end(key).as_ref() == Some(end) {
-        name(&mut shown, "prefix", key);
+        shown.prefix = PlainPrefix::of(key);
     } else {
-        name(&mut shown, "from", key);
+        shown.from = PermissionFrom::of(key);
         if end[..] != [0] {
-            name(&mut shown, "to", end);
+            shown.to = PermissionTo::of(end);
         }
     }
     shown
 }
 
-pub(super) fn all() -> Value {
-    json!({ "access": "readwrite", "prefix": "" })
+pub(super) fn all() -> ShownPermission {
+    ShownPermission {
+        access: PermissionAccess::ReadWrite,
+        prefix: PlainPrefix::of(b""),
+        ..ShownPermission::default()
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -130,10 +105,10 @@ mod tests {
             json!({ "access": "read", "from": "a" }),
             json!({ "access": "read", "key64": "/w==" }),
         ] {
-            let permitted: Permitted =
+            let permitted: PermissionSet =
                 serde_json::from_value(given.clone()).expect("the JSON matches the schema");
-            let permission = permitted.permission().expect("the permission is valid");
-            assert_eq!(shown(&permission), given);
+            let permission = requested(permitted).expect("the permission is valid");
+            assert_eq!(json!(shown(&permission)), given);
         }
         for wrong in [
             json!({ "access": "read" }),
@@ -142,9 +117,9 @@ mod tests {
             json!({ "access": "read", "key": "a", "key64": "YQ==" }),
             json!({ "access": "read", "key64": "?" }),
         ] {
-            let permitted: Permitted =
+            let permitted: PermissionSet =
                 serde_json::from_value(wrong.clone()).expect("the JSON matches the schema");
-            assert!(permitted.permission().is_err(), "{wrong}");
+            assert!(requested(permitted).is_err(), "{wrong}");
         }
     }
 }

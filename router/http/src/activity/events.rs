@@ -3,28 +3,20 @@
 use std::ops::RangeInclusive;
 
 use caucus_activity::events::{ClusterEvent, ClusterEventKind};
-use serde_json::{Value, json};
+use caucus_http_types::activity::{self as shown, ClusterEvents, EventSeverity};
 
-use super::query::{ActivityQuery, IDS, response_schema};
-use crate::accounts::json_of;
+use super::query::{ActivityQuery, IDS};
 use crate::call::HttpCall;
-use crate::openapi::{self, Operation, fields, number, range, text, word};
+use crate::openapi::{self, Operation, range, text};
 use crate::operator::{KeyNames, unescape};
 use crate::params::{Params, impossible};
 use crate::problem::Problem;
-use crate::reply::Answer;
+use crate::reply::Reply;
 
 const LIMIT_MAX: usize = 10_000;
 const TIMES: RangeInclusive<usize> = 0..=1 << 53;
 
 pub(super) fn operation() -> Operation {
-    let event = fields()
-        .texts("id kind category message")
-        .numbers("time_ms")
-        .has("severity", word("info warning"))
-        .list("nodes", number())
-        .list("groups", number());
-    let response = response_schema().booleans("more");
     openapi::get(
         "list_events",
         "/v1/events",
@@ -50,10 +42,9 @@ pub(super) fn operation() -> Operation {
         range(IDS),
         "only the events that affect this group",
     )
-    .gives(200, response.list("events", event.named("ClusterEvent")))
 }
 
-async fn get(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn get(call: HttpCall<'_>) -> Result<Reply<ClusterEvents>, Problem> {
     let query = ActivityQuery::begin(call.frontend, call.params).await?;
     let params = call.params;
     let limit = params.number("limit", 1..=LIMIT_MAX)?.unwrap_or(100);
@@ -77,10 +68,12 @@ async fn get(call: HttpCall<'_>) -> Result<Answer, Problem> {
             row(&event.without_directory(query.map.vnode(&directory.unwrap_or_default())))
         }
     };
-    let mut response = query.response(&pulled.missing);
-    response["more"] = (events.len() > limit).into();
-    response["events"] = events.iter().take(limit).map(visible).collect();
-    Ok(json_of(&response))
+    Ok(Reply::uncached(&ClusterEvents {
+        events: events.iter().take(limit).map(visible).collect(),
+        missing: query.missing(&pulled.missing),
+        more: events.len() > limit,
+        time_ms: query.activity.now_ms(),
+    }))
 }
 
 fn kinds<'a>(params: &'a Params<'_>) -> Result<Vec<&'a str>, Problem> {
@@ -101,15 +94,18 @@ fn kinds<'a>(params: &'a Params<'_>) -> Result<Vec<&'a str>, Problem> {
     Ok(kinds)
 }
 
-fn row(event: &ClusterEvent) -> Value {
-    json!({
-        "id": event.id,
-        "time_ms": event.time_ms,
-        "kind": event.kind,
-        "category": event.category,
-        "severity": if event.is_warning { "warning" } else { "info" },
-        "message": event.message,
-        "nodes": event.nodes,
-        "groups": event.groups,
-    })
+fn row(event: &ClusterEvent) -> shown::ClusterEvent {
+    shown::ClusterEvent {
+        category: event.category.clone(),
+        groups: event.groups.clone(),
+        id: event.id.clone(),
+        kind: event.kind.clone(),
+        message: event.message.clone(),
+        nodes: event.nodes.clone(),
+        severity: match event.is_warning {
+            true => EventSeverity::Warning,
+            false => EventSeverity::Info,
+        },
+        time_ms: event.time_ms,
+    }
 }

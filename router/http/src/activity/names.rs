@@ -1,13 +1,12 @@
 //! The display names of the nodes.
 
-use serde_json::{Value, json};
+use caucus_http_types::activity::{NodeName, NodeNames};
 
-use super::query::{ActivityQuery, node_schema};
-use crate::accounts::json_of;
+use super::query::ActivityQuery;
 use crate::call::HttpCall;
-use crate::openapi::{self, Operation, fields};
+use crate::openapi::{self, Operation};
 use crate::problem::Problem;
-use crate::reply::Answer;
+use crate::reply::Reply;
 
 pub(super) fn operation() -> Operation {
     openapi::get(
@@ -16,13 +15,17 @@ pub(super) fn operation() -> Operation {
         "Lists the last known name of each node",
     )
     .handler(get)
-    .gives(200, fields().list("nodes", node_schema().named("NodeName")))
 }
 
-async fn get(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn get(call: HttpCall<'_>) -> Result<Reply<NodeNames>, Problem> {
     let query = ActivityQuery::begin(call.frontend, call.params).await?;
     let nodes = query.all_nodes();
     query.activity.learn_names(&nodes).await;
-    let nodes: Value = nodes.into_iter().map(|node| query.node(node)).collect();
-    Ok(json_of(&json!({ "nodes": nodes })))
+    let nodes = nodes.into_iter().map(|node| NodeName {
+        name: query.activity.name(node),
+        node: node.0,
+    });
+    Ok(Reply::uncached(&NodeNames {
+        nodes: nodes.collect(),
+    }))
 }

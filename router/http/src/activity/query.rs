@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use caucus_access::Frontend;
 use caucus_activity::{Activity, MissingReason};
+use caucus_http_types::Key;
+use caucus_http_types::activity::MissingNode;
 use caucus_ring::{ClusterMap, NodeId};
-use serde_json::{Value, json};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use crate::openapi::{ObjectSchema, fields, or_null, text, word};
 use crate::operator::{KeyNames, no_map};
 use crate::params::Params;
 use crate::problem::{Code, Problem};
@@ -30,7 +30,7 @@ impl Default for QueryPermits {
 
 /// An authorized request.
 pub(crate) struct ActivityQuery<'a> {
-    pub(super) activity: &'a Activity,
+    pub(crate) activity: &'a Activity,
     pub(crate) params: &'a Params<'a>,
     pub(crate) map: Arc<ClusterMap>,
     _permit: SemaphorePermit<'a>,
@@ -64,7 +64,7 @@ impl<'a> ActivityQuery<'a> {
         Ok(self.params.number(name, IDS)?.map(|id| id as u32))
     }
 
-    pub(super) fn all_nodes(&self) -> Vec<NodeId> {
+    pub(crate) fn all_nodes(&self) -> Vec<NodeId> {
         self.map.nodes().iter().map(|node| node.id).collect()
     }
 
@@ -80,38 +80,21 @@ impl<'a> ActivityQuery<'a> {
         }
     }
 
-    /// Starts an object of [`node_schema`].
-    pub(super) fn node(&self, node: NodeId) -> Value {
-        json!({ "node": node.0, "name": self.activity.name(node) })
-    }
-
-    /// Starts an object of [`response_schema`].
-    pub(super) fn response(&self, missing: &[(NodeId, MissingReason)]) -> Value {
-        let missing = missing.iter().map(|(node, reason)| {
-            let mut row = self.node(*node);
-            row["reason"] = reason.name().into();
-            row
+    pub(super) fn missing(&self, nodes: &[(NodeId, MissingReason)]) -> Vec<MissingNode> {
+        let missing = nodes.iter().map(|(node, reason)| MissingNode {
+            name: self.activity.name(*node),
+            node: node.0,
+            reason: reason.name().into(),
         });
-        json!({ "time_ms": self.activity.now_ms(), "missing": Value::from_iter(missing) })
+        missing.collect()
     }
 }
 
-pub(super) fn node_schema() -> ObjectSchema {
-    fields().numbers("node").has("name", or_null(text()))
-}
-
-pub(super) fn response_schema() -> ObjectSchema {
-    let missing = node_schema().has("reason", word("unreachable timeout unsupported busy"));
-    fields()
-        .numbers("time_ms")
-        .list("missing", missing.named("MissingNode"))
-}
-
-/// Adds a key to a row if the caller may read that key. An empty key means that the row has none.
-pub(super) fn add_key(frontend: &Frontend, row: &mut Value, key: &[u8]) {
-    row["key_hidden"] = false.into();
-    if !key.is_empty() {
-        KeyNames::of(frontend).write(row, "key", key);
+/// Returns the key of a row, and whether it is hidden from the caller. An empty key means that the row has none.
+pub(super) fn visible_key(names: &KeyNames, key: &[u8]) -> (Key, bool) {
+    match names.is_visible(key) {
+        true if !key.is_empty() => (Key::of(key), false),
+        is_visible => (Key::default(), !is_visible),
     }
 }
 

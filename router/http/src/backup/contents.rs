@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use axum::body::Body;
 use bytes::Bytes;
-use caucus_access::{BackupSelection, ContentsError};
+use caucus_access::BackupSelection;
 use caucus_api::backup::{FORMAT_HEADER, GENERATION_HEADER, MEDIA_TYPE};
 use caucus_ring::Revision;
 use futures::StreamExt as _;
@@ -13,7 +13,6 @@ use http::header::{CONTENT_TYPE, HeaderName};
 use http::request::Parts;
 use http::{HeaderValue, Response};
 
-use super::REVISION_MAX;
 use crate::call::HttpCall;
 use crate::operator::no_map;
 use crate::problem::{Problem, invalid};
@@ -49,15 +48,7 @@ pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem>
         ));
     }
     let cluster = frontend.map().ok_or_else(no_map)?.cluster_id().to_string();
-    let generation = frontend.generation(deadline).await?;
-    // A client of an earlier release states no generation, so it may be continuing a backup from before the recovery. A
-    // read after the highest revision only asks for the cluster ID.
-    let continues =
-        wanted.after.is_some_and(|after| after.0 <= REVISION_MAX) || !wanted.from.is_empty();
-    if wanted.generation.is_none() && continues && frontend.was_recovered() {
-        return Err(ContentsError::HistoryReplaced.into());
-    }
-    wanted.generation.get_or_insert(generation);
+    let generation = frontend.bind_generation(&mut wanted, deadline).await?;
     let (revision, stream) = frontend.contents(wanted, deadline).await?;
     let mut response = Response::new(Body::from_stream(stream.map(Ok::<_, Infallible>)));
     let headers = response.headers_mut();

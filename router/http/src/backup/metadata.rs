@@ -1,29 +1,23 @@
 //! `POST /v1/restore/metadata`: restores routing rules, directory splits, quotas, roles, users and the authentication
 //! setting.
 
-use caucus_access::Frontend;
+use caucus_access::RESTORED_REVISION_MAX;
 use caucus_api::backup::ClusterMetadata;
 use caucus_follow::FollowerSlot;
+use caucus_http_types::backup::MetadataRestored;
 use serde_json::json;
 
-use super::REVISION_MAX;
-use crate::accounts::{json_of, refused};
+use crate::accounts::refused;
 use crate::call::{HttpCall, TIMEOUT};
-use crate::openapi::{self, Operation, fields, number, text};
+use crate::openapi::{self, Operation, number};
 use crate::problem::{Code, Problem, invalid};
-use crate::reply::Answer;
+use crate::reply::Reply;
 
 /// The maximum body size, which fits the maximum number of users.
 const BODY_BYTES_MAX: usize = 128 << 20;
 
 pub(super) fn operation() -> Operation {
     let summary = "Adds the routing rules, directory splits, quotas, roles and users of a backup";
-    let result = fields()
-        .list("kept", text())
-        .list("skipped_splits", text())
-        .list("unusable_passwords", text())
-        .booleans("auth_enabled")
-        .texts("token?");
     let (flag, offset) = (json!({ "type": "boolean" }), number());
     openapi::post("restore_metadata", "/v1/restore/metadata", summary)
         .repeated()
@@ -38,28 +32,18 @@ pub(super) fn operation() -> Operation {
         )
         .param("sequence_offset", offset, "advances all sequences")
         .takes_value()
-        .gives(200, result)
         .fails(&[Code::InvalidRequest, Code::MixedVersions])
 }
 
-/// Fails unless all nodes support a full restore.
-pub(super) fn check_level(frontend: &Frontend) -> Result<(), Problem> {
-    let why = "a restore of cluster metadata requires format level 8; see `caucus cluster upgrade`";
-    match frontend.supports_full_restore() {
-        true => Ok(()),
-        false => Err(Problem::new(Code::MixedVersions, why)),
-    }
-}
-
 /// The body is the cluster metadata as backup entries.
-async fn restore(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn restore(call: HttpCall<'_>) -> Result<Reply<MetadataRestored>, Problem> {
     let frontend = call.frontend;
     let (params, deadline) = call.query(&["dry_run", "sequence_offset", "timeout"])?;
-    let offset = params.number("sequence_offset", 0..=REVISION_MAX as usize)?;
+    let offset = params.number("sequence_offset", 0..=RESTORED_REVISION_MAX as usize)?;
     let dry_run = params.flag("dry_run")?;
     // Authorize before reading a large body.
     frontend.allow_full_restore(deadline).await?;
-    check_level(frontend)?;
+    frontend.check_full_restore_level()?;
     let metadata = ClusterMetadata::from_stream(call.payload.read_up_to(BODY_BYTES_MAX).await?);
     let metadata = metadata.map_err(|error| invalid(error.to_string()))?;
     let lineage = metadata.lineage.clone().filter(|_| !dry_run);
@@ -70,14 +54,12 @@ async fn restore(call: HttpCall<'_>) -> Result<Answer, Problem> {
         let joined = Box::pin(follower.restore_lineage(&saved)).await;
         joined.map_err(|error| Problem::new(Code::Unavailable, error.to_string()))?;
     }
-    let mut body = json!({
-        "kept": restored.kept,
-        "skipped_splits": restored.skipped_splits,
-        "unusable_passwords": restored.unusable_passwords,
-        "auth_enabled": restored.auth_enabled,
-    });
-    if let Some(token) = restored.token {
-        body["token"] = token.into();
-    }
-    Ok(json_of(&body))
+    // The response may contain a token.
+    Ok(Reply::uncached(&MetadataRestored {
+        auth_enabled: restored.auth_enabled,
+        kept: restored.kept,
+        skipped_splits: Some(restored.skipped_splits),
+        token: restored.token,
+        unusable_passwords: restored.unusable_passwords,
+    }))
 }

@@ -8,13 +8,13 @@ use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess,
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::batch::Text;
 use crate::body;
 use crate::problem::{Problem, invalid};
+use caucus_http_types::Text;
 
 /// The limits of the names in one response header.
 const NAMES_MAX: usize = 32;
-const NAME_CHARS_MAX: usize = 64;
+pub(super) const NAME_CHARS_MAX: usize = 64;
 
 /// The objects of a body, with the outermost one first. An array has the shape of its items.
 pub(crate) struct BodyShapes(Vec<ObjectShape>);
@@ -62,7 +62,7 @@ impl BodyShapes {
                 found: &mut found,
             };
             let mut parser = serde_json::Deserializer::from_slice(body::strip_bom(json));
-            // The handler reports malformed JSON, if it reads the body.
+            // The handler or the contract reports malformed JSON.
             let _ = scan.deserialize(&mut parser);
         }
         match found.restriction {
@@ -95,6 +95,11 @@ impl ObjectShape {
     }
 }
 
+/// Whether a field is a condition or a dry run.
+pub(super) fn is_restriction(name: &str) -> bool {
+    matches!(name, "if" | "dry_run") || name.starts_with("if_")
+}
+
 #[derive(Default)]
 struct UnknownFields {
     names: Vec<String>,
@@ -104,7 +109,7 @@ struct UnknownFields {
 
 impl UnknownFields {
     fn add(&mut self, name: &str, value: &RawValue, writes: bool) {
-        let restricts = matches!(name, "if" | "dry_run") || name.starts_with("if_");
+        let restricts = is_restriction(name);
         let name = name.chars().take(NAME_CHARS_MAX);
         let name = name.map(|c| match c.is_ascii_graphic() && c != ',' {
             true => c,

@@ -5,7 +5,9 @@
 
 mod detached;
 mod fields;
+mod malformed;
 mod replay;
+mod seals;
 
 use bytes::Bytes;
 use caucus_api::ConditionKind;
@@ -17,12 +19,13 @@ use http::{HeaderMap, HeaderValue};
 pub(crate) use self::detached::{AbandonedWrites, ClientDisconnect};
 pub(crate) use self::fields::BodyShapes;
 pub(crate) use self::replay::ResponseRecorder;
-use crate::call::has_param;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem, invalid};
-use crate::{condition, idempotency};
+use crate::query::Query;
+use crate::{body, condition, idempotency, media};
 
 const IGNORED: HeaderName = HeaderName::from_static("caucus-ignored");
+const WARNING: HeaderName = HeaderName::from_static("caucus-warning");
 
 /// What a write does with `If-Match` and `If-None-Match`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
@@ -65,6 +68,8 @@ pub(crate) struct WriteContract {
     pub(crate) variants: Vec<(&'static str, PreconditionUse)>,
     /// `None` if the body is a value, or if its parser rejects all unknown fields.
     pub(crate) body: Option<BodyShapes>,
+    /// Whether the handler fails for malformed JSON. Any other handler ignores such a body.
+    pub(crate) requires_json: bool,
     /// The size limit of the body, if it is not the default.
     pub(crate) body_bytes_max: Option<usize>,
 }
@@ -83,13 +88,14 @@ impl WriteContract {
     }
 
     /// Refuses the instructions that the write would violate. Returns the use of the request's idempotency key if the
-    /// dispatcher must act on it, and the names of the ignored fields.
+    /// dispatcher must act on it, and the parts of the request that have no effect.
     pub(crate) async fn admit(
         &self,
         parts: &Parts,
+        query: &Query,
         payload: &mut Payload,
-    ) -> Result<(Option<IdempotencyUse>, Vec<String>), Problem> {
-        let variant = self.variants.iter().find(|it| has_param(parts, it.0));
+    ) -> Result<(Option<IdempotencyUse>, IgnoredParts), Problem> {
+        let variant = self.variants.iter().find(|it| query.selects(it.0));
         let (preconditions, key_use) = match variant {
             Some((_, preconditions)) => (*preconditions, IdempotencyUse::Recorded),
             None => (self.preconditions, self.idempotency),
@@ -98,7 +104,7 @@ impl WriteContract {
         if let Some(most) = self.body_bytes_max {
             payload.set_bytes_max(most);
         }
-        let mut ignored = Vec::new();
+        let mut ignored = IgnoredParts::default();
         if let Some(shapes) = &self.body {
             let body = match payload.peek().await {
                 // A handler that reads the body reports its size. The others accept any size, as in release 0.4.0.
@@ -106,7 +112,14 @@ impl WriteContract {
                 // The missing part of a body may restrict the write.
                 read => read?,
             };
-            ignored = shapes.unknown_fields(&body, preconditions != PreconditionUse::ReadOnly)?;
+            let writes = preconditions != PreconditionUse::ReadOnly;
+            ignored.names = shapes.unknown_fields(&body, writes)?;
+            let json = body::strip_bom(&body).trim_ascii();
+            ignored.has_malformed_body =
+                !self.requires_json && !json.is_empty() && media::check_json(json).is_err();
+            if ignored.has_malformed_body && writes {
+                malformed::check(json)?;
+            }
         }
         if key_use == IdempotencyUse::Atomic || !parts.headers.contains_key(idempotency::HEADER) {
             return Ok((None, ignored));
@@ -118,7 +131,7 @@ impl WriteContract {
             )));
         }
         if key_use == IdempotencyUse::Repeated {
-            ignored.push("Idempotency-Key".to_owned());
+            ignored.names.push("Idempotency-Key".to_owned());
             return Ok((None, ignored));
         }
         Ok((Some(key_use), ignored))
@@ -156,12 +169,26 @@ pub(crate) async fn run_steps<T>(
     }
 }
 
-/// Names the parts of a request that had no effect.
-pub(crate) fn set_ignored(headers: &mut HeaderMap, names: &[String]) {
-    if !names.is_empty()
-        && let Ok(names) = HeaderValue::try_from(names.join(", "))
-    {
-        headers.insert(IGNORED, names);
+/// The parts of a request that have no effect.
+#[derive(Default)]
+pub(crate) struct IgnoredParts {
+    /// The names of fields and headers.
+    pub(crate) names: Vec<String>,
+    has_malformed_body: bool,
+}
+
+impl IgnoredParts {
+    /// Reports the parts in the headers of a successful response.
+    pub(crate) fn report(&self, headers: &mut HeaderMap) {
+        if !self.names.is_empty()
+            && let Ok(names) = HeaderValue::try_from(self.names.join(", "))
+        {
+            headers.insert(IGNORED, names);
+        }
+        if self.has_malformed_body {
+            let warning = "the request body is not valid JSON, and was ignored";
+            headers.append(WARNING, HeaderValue::from_static(warning));
+        }
     }
 }
 

@@ -2,24 +2,22 @@
 
 use std::time::Duration;
 
-use caucus_access::{Frontend, RequestSeal};
+use caucus_access::Frontend;
 use caucus_recipes::responses::{ReplayRecord, ResponseSlot};
 use caucus_ring::FormatLevel;
 use caucus_router::Outcome;
 use http::request::Parts;
 use http::{Method, Response};
 use http_body_util::{BodyExt, Either, Full};
-use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use super::seals::{RequestSeals, yield_to_rival};
 use super::{ClientDisconnect, IdempotencyUse};
-use crate::body::strip_bom;
-use crate::call::TIMEOUT;
 use crate::handler::Handled;
-use crate::idempotency;
-use crate::params::Params;
+use crate::params::valid_timeout;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem};
+use crate::query::Query;
 use crate::reply::{self, Body};
 use crate::route::Route;
 
@@ -46,6 +44,7 @@ impl ResponseRecorder {
         route: &Route,
         frontend: &Frontend,
         parts: &Parts,
+        query: &Query,
         payload: &mut Payload,
     ) -> Result<ResponseRecorder, Problem> {
         let mut recorder = ResponseRecorder {
@@ -58,12 +57,10 @@ impl ResponseRecorder {
         // The handler reports a body that cannot be read.
         if frontend.supports(FormatLevel::Release0_5)
             && let Ok(body) = payload.peek().await
-            && let Some(seal) = seal_of(frontend, parts, &body)
+            && let Some(seals) = RequestSeals::of(frontend, parts, query, &body)
         {
-            match recorder
-                .acquire(frontend, seal, timeout_of(frontend, parts))
-                .await
-            {
+            let timeout = timeout_of(frontend, parts, query);
+            match recorder.acquire(frontend, &seals, timeout).await {
                 Ok(acquired) => recorder.slot = acquired,
                 Err(problem) if stops_write(recorder.needs_claim, problem.code) => {
                     return Err(problem);
@@ -78,7 +75,7 @@ impl ResponseRecorder {
     async fn acquire(
         &mut self,
         frontend: &Frontend,
-        seal: RequestSeal,
+        seals: &RequestSeals,
         timeout: Duration,
     ) -> Result<Option<ResponseSlot>, Problem> {
         // A claim covers its own write, the handler and the write of the response.
@@ -86,7 +83,7 @@ impl ResponseRecorder {
         let wait_until = Instant::now() + timeout;
         let may_run_again = self.key_use == IdempotencyUse::Recorded;
         if self.needs_claim {
-            let checked = ResponseSlot::check_group(frontend, &seal, wait_until).await;
+            let checked = seals.check_groups(frontend, wait_until).await;
             checked.map_err(Problem::from)?;
         }
         let mut is_contended = false;
@@ -99,8 +96,7 @@ impl ResponseRecorder {
                 true => in_progress(),
                 false => Problem::from(error),
             };
-            let slot = ResponseSlot::look_up(frontend, seal.clone(), deadline).await;
-            let mut slot = slot.map_err(failed)?;
+            let (mut slot, other) = seals.look_up(frontend, deadline).await.map_err(failed)?;
             let now_ms = (frontend.options().unix_ms)();
             match slot.found.as_ref().map(|it| (it.status, it.expires_ms)) {
                 Some((1.., _)) => return Ok(Some(slot)),
@@ -114,8 +110,14 @@ impl ResponseRecorder {
                         expires_ms: now_ms + lifetime.as_millis() as u64,
                         ..ReplayRecord::default()
                     };
-                    if self.is_cluster_new || slot.store(claim, deadline).await.map_err(failed)? {
+                    if self.is_cluster_new {
                         return Ok(Some(slot));
+                    }
+                    if slot.store(claim, deadline).await.map_err(failed)? {
+                        let has_yielded = yield_to_rival(frontend, &slot, other, deadline).await;
+                        if !has_yielded.map_err(failed)? {
+                            return Ok(Some(slot));
+                        }
                     }
                 }
             }
@@ -181,51 +183,6 @@ impl ResponseRecorder {
     }
 }
 
-/// Returns the identity of a request, or `None` if it must not be recorded. The identity covers the whole request, so a
-/// different request with the same key has its own record.
-fn seal_of(frontend: &Frontend, parts: &Parts, body: &[u8]) -> Option<RequestSeal> {
-    // An empty or oversized key identifies no request.
-    idempotency::name(frontend, parts, &[], &[]).ok()?;
-    let (method, path) = (parts.method.as_str(), parts.uri.path());
-    let stable = without_wait(path, body);
-    let mut request = vec![
-        method.as_bytes(),
-        path.as_bytes(),
-        stable.as_deref().unwrap_or(body),
-    ];
-    for name in [
-        idempotency::HEADER,
-        idempotency::GENERATION,
-        "if-match",
-        "if-none-match",
-    ] {
-        request.push(name.as_bytes());
-        request.extend(parts.headers.get_all(name).iter().map(|it| it.as_bytes()));
-    }
-    let query = parts.uri.query().unwrap_or_default().split('&');
-    let query = query.filter(|pair| !pair.is_empty() && !pair.starts_with("timeout="));
-    request.extend(query.map(str::as_bytes));
-    let seal = frontend.seal_request(&request)?;
-    // Without a secret, the record's name would be a fast hash of the password.
-    (seal.is_secret || !may_set_password(path, body)).then_some(seal)
-}
-
-/// Returns the body of a fetch without `wait`, because a retry sends only the remaining time.
-fn without_wait(path: &str, body: &[u8]) -> Option<Vec<u8>> {
-    if !path.starts_with("/v1/topics/") || !path.ends_with("/fetch") {
-        return None;
-    }
-    let mut fields: Value = serde_json::from_slice(strip_bom(body)).ok()?;
-    fields.as_object_mut()?.remove("wait");
-    serde_json::to_vec(&fields).ok()
-}
-
-fn may_set_password(path: &str, body: &[u8]) -> bool {
-    let has_none = |user: Value| user.is_object() && user["password"].is_null();
-    path.starts_with("/v1/users/")
-        && !serde_json::from_slice::<Value>(strip_bom(body)).is_ok_and(has_none)
-}
-
 fn is_not_applied(problem: &Problem) -> bool {
     match problem.outcome {
         Some(outcome) => !matches!(outcome, Outcome::Unknown),
@@ -251,10 +208,8 @@ fn in_progress() -> Problem {
 }
 
 /// Returns the request's timeout. The handler reports a malformed one.
-fn timeout_of(frontend: &Frontend, parts: &Parts) -> Duration {
-    let mut pairs = parts.uri.query().unwrap_or_default().split('&');
-    let params = Params::parse(pairs.find(|pair| pair.starts_with("timeout=")), TIMEOUT);
-    let timeout = params.and_then(|it| it.timeout(parts, frontend.options()));
+fn timeout_of(frontend: &Frontend, parts: &Parts, query: &Query) -> Duration {
+    let timeout = valid_timeout(query, parts, frontend.options());
     timeout.unwrap_or(frontend.options().timeout)
 }
 
@@ -307,7 +262,7 @@ mod tests {
             let request = http::Request::builder().method(method).uri(path);
             let (parts, ()) = request.body(()).unwrap().into_parts();
             let table = RoutingTable::get();
-            let route = table.route(&parts, |_| None);
+            let route = table.route(&parts, &Query::default(), |_| None);
             let key_use = table.contract(route, &parts).unwrap().idempotency;
             let needed = needs_claim(key_use, route, &parts.method);
             assert_eq!(stops_write(needed, Code::Deadline), stops, "{path}");

@@ -1,6 +1,7 @@
 //! The body of `POST /v1/follow`. No error quotes its values, because they include secrets.
 
 use caucus_follow::{SourceKind, SourceOptions};
+use caucus_http_types::follow::{FollowBody, FollowedKind};
 use http::Uri;
 
 use crate::body;
@@ -11,35 +12,6 @@ use crate::problem::{Problem, invalid};
 const ENDPOINTS_MAX: usize = 32;
 const TEXT_BYTES_MAX: usize = 1024;
 const PEM_BYTES_MAX: usize = 64 << 10;
-
-#[derive(Clone, Copy, serde::Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "lowercase")]
-enum FollowedKind {
-    Etcd,
-    Caucus,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct FollowBody {
-    /// The kind of the source.
-    kind: FollowedKind,
-    /// The source's client URLs, as `http://HOST:PORT` or `https://HOST:PORT`.
-    #[schemars(length(min = 1, max = 32))]
-    endpoints: Vec<String>,
-    /// The CA certificates that verify the source, in PEM format; the system's trust store by default.
-    ca: Option<String>,
-    /// The client certificate, in PEM format.
-    certificate: Option<String>,
-    /// The private key of the client certificate, in PEM format.
-    key: Option<String>,
-    /// An administrator of the source.
-    user: Option<String>,
-    /// The password of that user.
-    password: Option<String>,
-    /// Whether a former follower or a deposed primary replaces its data with a new copy.
-    discard: Option<bool>,
-}
 
 /// Returns the validated options, and whether the cluster may discard its data.
 pub(super) fn parse(json: &[u8]) -> Result<(SourceOptions, bool), Problem> {

@@ -5,19 +5,20 @@
 
 mod operation;
 mod page;
+mod responses;
+mod streams;
+mod unions;
 
 use std::sync::OnceLock;
 
 use caucus_http_message::{descriptions, schema};
-use schemars::SchemaGenerator;
-use schemars::generate::SchemaSettings;
+use caucus_http_types::problem as shown;
 use serde_json::{Map, Value, json};
 
 pub(crate) use self::operation::{HandlerSpec, Operation, delete, get, is_name, post, put};
-pub(crate) use self::schema::{
-    ObjectSchema, decimal, either, fields, integer, list, message, number, or_null, range, refer,
-    text, word,
-};
+use self::responses::Generators;
+pub(crate) use self::responses::SchemaFn;
+pub(crate) use self::schema::{number, range, text, word};
 use super::reply::Answer;
 use crate::call::HttpCall;
 pub(crate) use crate::contract::{IdempotencyUse, PreconditionUse};
@@ -29,9 +30,12 @@ const ABOUT: &str = "Every node serves every request. Unknown query parameters a
  `code` is stable and machine-readable, each status lists its possible codes, and `retryable` indicates \
  whether the same request may succeed later. The `Caucus-Revision` response header is the store revision \
  at which the response is valid. `Caucus-Hint` names the node that serves a key without forwarding. `Caucus-Ignored` names the \
- fields of a write that had no effect. For a streaming response (`text/event-stream` or \
- `application/x-ndjson`, selected by `Accept`), the schema describes one event or line. `Caucus-Start-Id` is the position at \
- which a resumable stream starts.";
+ fields of a write that had no effect. A streaming response (`text/event-stream` or \
+ `application/x-ndjson`, selected by `Accept`) is described as an array of its events or lines. \
+ `Caucus-Start-Id` is the position at which a resumable stream starts. With the request header `Caucus-Heartbeats: true`, a \
+ response that takes more than 2 s has status 202 and the media type `application/vnd.caucus.envelope`. Its body is a newline \
+ every 2 s, then one line of JSON with the actual `status` and `headers`, and then the actual body. The operations do not \
+ describe this envelope, so a generated client should not send the header.";
 
 async fn document(call: HttpCall<'_>) -> Result<Answer, Problem> {
     static DOCUMENT: OnceLock<String> = OnceLock::new();
@@ -49,7 +53,7 @@ pub(crate) fn own_operations() -> Vec<Operation> {
         )
         .shows(document)
         .plain()
-        .gives(200, json!({ "type": "object" })),
+        .returns::<Map<String, Value>>(200),
         get(
             "docs",
             "/v1/docs",
@@ -57,7 +61,7 @@ pub(crate) fn own_operations() -> Vec<Operation> {
         )
         .shows(page::page)
         .plain()
-        .answers_with(200, html, text()),
+        .returns_as::<String>(200, html),
         get(
             "docs_file",
             "/v1/docs/{file}",
@@ -65,33 +69,32 @@ pub(crate) fn own_operations() -> Vec<Operation> {
         )
         .shows(page::file)
         .plain()
-        .answers_with(200, "text/css", text())
-        .answers_with(200, "text/javascript", text())
+        .returns_as::<String>(200, "text/css")
+        .returns_as::<String>(200, "text/javascript")
         .fails(&[problem::Code::NotFound]),
     ]
 }
 
 fn describe() -> Value {
-    let settings = SchemaSettings::draft2020_12().with(|settings| {
-        settings.definitions_path = "/components/schemas".into();
-        settings.meta_schema = None;
-    });
-    let mut generator = SchemaGenerator::new(settings);
+    let mut generators = Generators::new();
     let (mut tags, mut paths) = (Vec::new(), Map::new());
-    let mut common = vec![problem::described().named("Problem"), alive(), end()];
-    for ((_, tag, _), mut operation) in operations() {
+    generators.responses.subschema_for::<shown::Problem>();
+    generators.responses.subschema_for::<shown::End>();
+    generators.responses.subschema_for::<shown::Alive>();
+    for ((_, tag, _), operation) in operations() {
         tags.push(json!({ "name": tag }));
-        common.append(&mut operation.named);
         let (method, path) = (operation.method, operation.path);
         let methods = paths.entry(path).or_insert_with(|| json!({}));
-        methods[method] = operation.write(tag, &mut generator);
+        methods[method] = operation.write(tag, &mut generators);
     }
     tags.dedup();
-    let mut paths = Value::Object(paths);
-    let mut schemas = generator.take_definitions(true);
-    lift(&mut Value::Array(common), &mut schemas);
-    lift(&mut paths, &mut schemas);
+    let [mut schemas, responses] = generators.into_definitions();
+    schemas.extend(responses);
+    unions::name_alternatives(&mut schemas);
     let mut schemas = Value::Object(schemas);
+    for name in ["Problem", "End"] {
+        schemas[name]["properties"]["code"] = problem::code_schema();
+    }
     simplify(&mut schemas);
     json!({
         "openapi": "3.1.0",
@@ -108,50 +111,8 @@ fn describe() -> Value {
     })
 }
 
-fn alive() -> Value {
-    let id = json!({
-        "type": "integer",
-        "format": "int64",
-        "description": "The position of a resumable stream, for the header `Last-Event-ID`.",
-    });
-    let alive = message("alive", fields().has("id?", id).numbers("generation?"));
-    named(alive, "Alive")
-}
-
-/// Returns the schema of a stream's final message: a problem with additional fields.
-fn end() -> Value {
-    let end = problem::described().numbers("compact_revision? resume?");
-    named(message("end", end), "End")
-}
-
-fn named(mut schema: Value, name: &str) -> Value {
-    schema[schema::NAMED] = name.into();
-    schema
-}
-
-/// Moves named schemas into the shared components and replaces them with references.
-fn lift(value: &mut Value, schemas: &mut Map<String, Value>) {
-    match value {
-        Value::Array(values) => values.iter_mut().for_each(|value| lift(value, schemas)),
-        Value::Object(fields) => {
-            fields.values_mut().for_each(|value| lift(value, schemas));
-            let Some(Value::String(name)) = fields.remove(schema::NAMED) else {
-                return;
-            };
-            // The description belongs to the field, not to the shared schema.
-            let description = fields.remove("description");
-            let reference = schema::refer(&name);
-            schemas.insert(name, std::mem::replace(value, reference));
-            if let Some(description) = description {
-                value["description"] = description;
-            }
-        }
-        _ => {}
-    }
-}
-
 /// Normalizes schemas for client generators. Most do not know unsigned formats and fall back to 32-bit integers, so
-/// those formats become signed. Redundant `null` defaults are removed.
+/// those formats become signed.
 fn simplify(value: &mut Value) {
     match value {
         Value::Array(values) => values.iter_mut().for_each(simplify),
@@ -162,9 +123,6 @@ fn simplify(value: &mut Value) {
                     "uint16" | "uint8" => "int32".clone_into(format),
                     _ => {}
                 }
-            }
-            if fields.get("default") == Some(&Value::Null) {
-                fields.remove("default");
             }
             fields.values_mut().for_each(simplify);
         }

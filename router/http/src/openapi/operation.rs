@@ -6,7 +6,9 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use super::descriptions;
-use super::schema::{either, fields, range, refer, text};
+use super::responses::{Generators, SchemaFn};
+use super::schema::{range, refer, text};
+use super::streams;
 use crate::contract::{BodyShapes, IdempotencyUse, PreconditionUse, WriteContract};
 use crate::handler::{BoxedHandler, HandlerFn};
 use crate::media;
@@ -38,7 +40,7 @@ const OF_KEYS: &[Code] = &[Code::BadUtf8Key, Code::KeyEmpty, Code::KeyTooLong];
 enum BodySchema {
     Nothing,
     /// JSON with the schema of a Rust type.
-    Json(fn(&mut SchemaGenerator) -> Schema),
+    Json(SchemaFn),
     /// A value with its media type.
     Value,
 }
@@ -54,8 +56,9 @@ pub(crate) struct Operation {
     takes: BodySchema,
     example: Value,
     answers: BTreeMap<String, Value>,
+    /// The status, media type and schema of each response with a body.
+    bodies: Vec<(u16, &'static str, SchemaFn)>,
     codes: Vec<Code>,
-    pub(super) named: Vec<Value>,
     pub(crate) serving: HandlerSpec,
 }
 
@@ -111,8 +114,8 @@ impl Operation {
             takes: BodySchema::Nothing,
             example: Value::Null,
             answers: BTreeMap::new(),
+            bodies: Vec::new(),
             codes: OF_ALL.to_vec(),
-            named: Vec::new(),
             serving: HandlerSpec {
                 handler: None,
                 query: Some(Vec::new()),
@@ -150,6 +153,8 @@ impl Operation {
         handler: impl for<'a> HandlerFn<'a, N> + Send + Sync + 'static,
     ) -> Operation {
         assert_eq!(self.path.matches('{').count(), N, "{}", self.id);
+        self.bodies
+            .extend(handler.schema().map(|schema| (200, media::JSON, schema)));
         self.serving.handler = Some(Box::new(move |call, path| handler.start(call, path)));
         self
     }
@@ -332,6 +337,7 @@ impl Operation {
     /// Sets the type of the JSON request body.
     pub(crate) fn takes<T: JsonSchema>(mut self) -> Operation {
         self.takes = BodySchema::Json(SchemaGenerator::subschema_for::<T>);
+        self.serving.contract.requires_json = true;
         self.accepts::<T>().fails(OF_BODIES)
     }
 
@@ -358,29 +364,36 @@ impl Operation {
         ])
     }
 
-    /// Adds a JSON response.
-    pub(crate) fn gives(self, status: u16, schema: impl Into<Value>) -> Operation {
-        self.answers_with(status, "application/json", schema)
+    /// Declares that the handler responds with 201 instead of 200.
+    pub(crate) fn creates(mut self) -> Operation {
+        self.bodies.iter_mut().for_each(|body| body.0 = 201);
+        self
     }
 
-    /// Adds a response of the given media type. For a stream, the schema describes one message.
-    pub(crate) fn answers_with(
+    /// Adds a JSON response that the type of the handler does not declare.
+    pub(crate) fn returns<T: JsonSchema>(self, status: u16) -> Operation {
+        self.returns_as::<T>(status, media::JSON)
+    }
+
+    /// Adds a response of the given media type. For a stream, `T` is one message.
+    pub(crate) fn returns_as<T: JsonSchema>(
         mut self,
         status: u16,
-        media_type: &str,
-        schema: impl Into<Value>,
+        media_type: &'static str,
     ) -> Operation {
-        let answer = self.answers.entry(status.to_string()).or_insert_with(
-            || json!({ "description": if status < 300 { "done" } else { "temporarily unavailable" } }),
-        );
-        answer["content"][media_type]["schema"] = schema.into();
+        self.bodies
+            .push((status, media_type, SchemaGenerator::subschema_for::<T>));
         self
     }
 
-    /// Adds named schemas that the response only references, such as recursive ones.
-    pub(crate) fn also(mut self, named: impl IntoIterator<Item = Value>) -> Operation {
-        self.named.extend(named);
-        self
+    /// Adds a streaming response of the messages `T`, as server-sent events and as NDJSON. `T` must be an enum with the tag
+    /// `event`, to which the document adds the final message and the heartbeat.
+    pub(crate) fn streams_of<T: JsonSchema>(mut self) -> Operation {
+        self.bodies
+            .push((200, streams::EVENTS, streams::event::<T>));
+        self.returns_as::<T>(200, NDJSON)
+            .fails(&[Code::Compacted, Code::FutureRevision])
+            .long()
     }
 
     /// Adds a 204 response without a body.
@@ -388,25 +401,6 @@ impl Operation {
         let done = json!({ "description": "done" });
         self.answers.insert("204".to_owned(), done);
         self
-    }
-
-    /// Adds a streaming response of these messages, as server-sent events and as NDJSON. The final message and the
-    /// keepalive are common to all streams.
-    pub(crate) fn streams(self, messages: impl IntoIterator<Item = Value>) -> Operation {
-        let mut messages: Vec<Value> = messages.into_iter().collect();
-        messages.push(refer("End"));
-        let data = either(messages.clone());
-        let data = json!({
-            "type": "string",
-            "contentMediaType": "application/json",
-            "contentSchema": data,
-        });
-        let event = fields().texts("id? event").has("data", data);
-        messages.push(refer("Alive"));
-        self.answers_with(200, "text/event-stream", event)
-            .answers_with(200, NDJSON, either(messages))
-            .fails(&[Code::Compacted, Code::FutureRevision])
-            .long()
     }
 
     /// Marks a stream, a wait or bulk work. The admission gate neither refuses such a request nor gives it priority.
@@ -428,7 +422,19 @@ impl Operation {
     }
 
     /// Serializes the operation for the document.
-    pub(super) fn write(mut self, tag: &str, generator: &mut SchemaGenerator) -> Value {
+    pub(super) fn write(mut self, tag: &str, generators: &mut Generators) -> Value {
+        for (status, media_type, schema) in std::mem::take(&mut self.bodies) {
+            let description = if status < 300 {
+                "done"
+            } else {
+                "temporarily unavailable"
+            };
+            let answer = self.answers.entry(status.to_string());
+            let answer = answer.or_insert_with(|| json!({ "description": description }));
+            answer["content"][media_type]["schema"] =
+                streams::body(media_type, generators.response(schema));
+        }
+        let generator = &mut generators.requests;
         let is_write = self.method != "get";
         if is_write {
             self = self.describe_idempotency().fails(&[Code::MalformedIfMatch]);
@@ -444,8 +450,11 @@ impl Operation {
             operation["x-preconditions"] = json!(self.serving.contract.preconditions);
             operation["x-idempotency-key"] = json!(self.serving.contract.idempotency);
         }
-        if !self.more.is_empty() {
-            operation["description"] = self.more.into();
+        let is_endless = operation["responses"]["200"]["content"][streams::EVENTS].is_object();
+        let advice = if is_endless { streams::ADVICE } else { "" };
+        let description = format!("{} {advice}", self.more);
+        if !description.trim().is_empty() {
+            operation["description"] = description.trim().into();
         }
         match self.takes {
             BodySchema::Nothing => {}

@@ -1,6 +1,7 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::*;
+use crate::stream::NDJSON;
 
 fn each(value: &Value, look: &mut impl FnMut(&Map<String, Value>)) {
     match value {
@@ -25,7 +26,6 @@ fn all_references_resolve_and_all_schemas_are_used() {
             assert!(schemas.contains_key(name), "{name}");
             used.insert(name.to_owned());
         }
-        assert!(!fields.contains_key(schema::NAMED), "{fields:?}");
     });
     let unused = schemas.keys().filter(|name| !used.contains(*name));
     assert_eq!(unused.collect::<Vec<_>>(), Vec::<&String>::new());
@@ -43,8 +43,7 @@ fn operations_are_unique_and_parameters_are_described() {
         );
         let place = (operation.method, operation.path);
         assert!(paths.insert(place), "duplicate operation {place:?}");
-        let mut generator = SchemaGenerator::default();
-        let written = operation.write(tag, &mut generator);
+        let written = operation.write(tag, &mut Generators::new());
         for param in written["parameters"].as_array().expect("a list") {
             assert_ne!(param["description"], "", "{place:?}: {param}");
         }
@@ -56,23 +55,79 @@ fn operations_are_unique_and_parameters_are_described() {
 /// Two schemas with the same name would overwrite each other in the document.
 #[test]
 fn schema_names_are_unique() {
-    let mut named: BTreeMap<String, Value> = BTreeMap::new();
-    let mut generator = SchemaGenerator::default();
+    let mut generators = Generators::new();
     for ((_, tag, _), operation) in operations() {
-        each(&operation.write(tag, &mut generator), &mut |fields| {
-            let Some(Value::String(name)) = fields.get(schema::NAMED) else {
-                return;
-            };
-            let mut schema = fields.clone();
-            schema.remove("description");
-            let schema = Value::Object(schema);
-            let before = named.insert(name.clone(), schema.clone());
-            assert!(before.is_none_or(|before| before == schema), "{name}");
-        });
+        operation.write(tag, &mut generators);
     }
-    let types = generator.definitions();
-    let both = named.keys().filter(|name| types.contains_key(*name));
+    let [requests, responses] = generators.into_definitions();
+    let both = requests.keys().filter(|name| responses.contains_key(*name));
     assert_eq!(both.collect::<Vec<_>>(), Vec::<&String>::new());
-    let renamed = types.keys().filter(|name| name.ends_with('2'));
+    let names = requests.keys().chain(responses.keys());
+    let renamed = names.filter(|name| name.ends_with('2'));
     assert_eq!(renamed.collect::<Vec<_>>(), Vec::<&String>::new());
+}
+
+/// openapi-typescript treats a field with a default as required, and openapi-python-client rejects a boolean schema.
+#[test]
+fn the_schema_of_each_field_is_an_object_without_a_default() {
+    each(&describe(), &mut |schema| {
+        let fields = schema.get("properties").and_then(Value::as_object);
+        for (name, field) in fields.into_iter().flatten() {
+            assert!(field.is_object(), "{name}");
+            assert_eq!(field.get("default"), None, "{name}");
+        }
+    });
+}
+
+fn resolve<'a>(document: &'a Value, schema: &'a Value) -> &'a Value {
+    match schema["$ref"].as_str() {
+        Some(path) => document.pointer(&path[1..]).expect(path),
+        None => schema,
+    }
+}
+
+/// A client that takes the first alternative whose required fields are present must find the right one.
+#[test]
+fn each_alternative_requires_a_field_that_the_later_ones_lack() {
+    let document = describe();
+    each(&document, &mut |union| {
+        let listed = union.get("anyOf").or(union.get("oneOf"));
+        let listed = listed.and_then(Value::as_array).into_iter().flatten();
+        let resolved = listed.map(|alternative| resolve(&document, alternative));
+        let objects = Vec::from_iter(resolved.filter(|it| it["properties"].is_object()));
+        if union.contains_key("discriminator") {
+            return;
+        }
+        for (at, earlier) in objects.iter().enumerate() {
+            for later in &objects[at + 1..] {
+                let required = earlier["required"].as_array().into_iter().flatten();
+                let mut required = required.filter_map(Value::as_str);
+                let differs = required.any(|name| later["properties"].get(name).is_none());
+                assert!(differs, "{earlier} also matches {later}");
+            }
+        }
+    });
+}
+
+#[test]
+fn the_messages_of_each_stream_have_a_discriminator() {
+    let document = describe();
+    let mut found = 0;
+    each(&document["paths"], &mut |content| {
+        if !content.contains_key(streams::EVENTS) {
+            return;
+        }
+        found += 1;
+        let union = resolve(&document, &content[NDJSON]["schema"]["items"]);
+        let mapping = union["discriminator"]["mapping"].as_object();
+        let mapping = mapping.unwrap_or_else(|| panic!("no discriminator: {union}"));
+        assert_eq!(Some(mapping.len()), union["oneOf"].as_array().map(Vec::len));
+        assert!(mapping.contains_key("end"), "{union}");
+        for (tag, path) in mapping {
+            let message = json!({ "$ref": path });
+            let message = resolve(&document, &message);
+            assert_eq!(message["properties"]["event"]["const"], tag.as_str());
+        }
+    });
+    assert!(found > 0);
 }

@@ -6,84 +6,23 @@ use caucus_api::placement::{
     Abort, EmptyGroup, LeavingNode, MoveReplica, MoveVnodes, OperationResult, RebuildReplica,
     Upgrade,
 };
+use caucus_http_types::cluster::{
+    Consistency, GroupsAdd, LeadTransfer, NodeReplace, Operated, ReplicaMove, ReplicaRebuild,
+    ReplicationChange,
+};
+use caucus_http_types::rebalance::{Applied, PlanToApply};
+use caucus_http_types::ring::VnodesMove;
 use caucus_ring::{GroupId, NodeId};
 use caucus_router::PlacementError;
 use http::StatusCode;
 
-use super::plans::{Planned, apply_plan, with_change_fields};
+use super::plans::apply_plan;
 use super::{any_group, lead, missing, no_map, number_of, recover, stop};
 use crate::body;
 use crate::call::{HttpCall, TIMEOUT};
-use crate::openapi::{self, fields};
+use crate::openapi;
 use crate::problem::{Code, Problem, invalid};
-use crate::reply::{self, Answer};
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "ReplicaMove")]
-struct Move {
-    /// The node that loses a replica. If omitted, the group gains a replica.
-    from: Option<u32>,
-    /// The node that gains a replica. If omitted, the group loses a replica.
-    to: Option<u32>,
-}
-
-impl Move {
-    fn of(self, group: u32) -> Result<Operation, Problem> {
-        match (self.from, self.to) {
-            (None, None) => Err(invalid(
-                "specify `from` (the node that loses a replica), `to` (the node that gains one), or both",
-            )),
-            (Some(0), _) | (_, Some(0)) => Err(invalid("node ids start at 1")),
-            (from, to) => Ok(Operation::MoveReplica(MoveReplica {
-                group,
-                from: from.unwrap_or(0),
-                to: to.unwrap_or(0),
-            })),
-        }
-    }
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "NodeReplace")]
-struct Replace {
-    /// The replacement node.
-    with: u32,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "VnodesMove")]
-struct Vnodes {
-    vnodes: Vec<u32>,
-    /// The destination group.
-    to: u32,
-}
-
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "GroupsAdd")]
-struct Groups {
-    /// The number of groups to add. Defaults to 1.
-    count: Option<u32>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct ReplicationChange {
-    /// The number of replicas of each data group: 1 to 7.
-    factor: u32,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct ReplicaRebuild {
-    /// The node whose replica is rebuilt.
-    node: u32,
-    /// The ID of that replica. If it is given, a retry cannot rebuild the replica's successor.
-    replica: Option<u64>,
-}
+use crate::reply::{Answer, Reply};
 
 /// The error codes with which the placement leader may reject an operation.
 pub(super) const REFUSALS: &[Code] = &[
@@ -124,35 +63,29 @@ pub(super) fn operations() -> Vec<openapi::Operation> {
         .handler(set_replication)
         .takes::<ReplicationChange>(),
     ]);
-    // Generated clients derive a type name from the released name of this schema.
-    let done = || fields().numbers("level change? plan?").named("Operated");
     let operations = operations
         .chain(of_rebalancing())
-        .map(|it| it.gives(200, done()).gives(202, done()));
+        .map(|it| it.returns::<Operated>(200).returns::<Operated>(202));
     let (apply, transfer) = ("/v1/rebalance/apply", "/v1/groups/{group}/transfer-leader");
-    let applied = fields().numbers("level epoch plan?").booleans("dry_run?");
-    let applied = with_change_fields(applied).named("Applied");
     let operations = operations.chain([
         openapi::post("apply_plan", apply, "Applies a rebalancing plan")
             .handler(apply_plan)
-            .takes::<Planned>()
-            .gives(200, applied.clone())
-            .gives(202, applied),
+            .takes::<PlanToApply>()
+            .returns::<Applied>(202),
         openapi::post(
             "transfer_leader",
             transfer,
             "Transfers a group's leadership to another node",
         )
         .handler(lead::transfer)
-        .takes::<lead::Transfer>()
-        .gives(200, fields().numbers("group leader")),
+        .takes::<LeadTransfer>(),
         openapi::post(
             "verify_group",
             "/v1/groups/{group}/verify",
             "Starts a consistency check of a group",
         )
         .handler(super::verify::start)
-        .gives(202, super::verify::schema()),
+        .returns::<Consistency>(202),
         stop::reservation(),
     ]);
     operations
@@ -175,7 +108,7 @@ fn of_nodes() -> [openapi::Operation; 4] {
             "Moves all replicas of a node to a replacement node",
         )
         .handler(replace_node)
-        .takes::<Replace>(),
+        .takes::<NodeReplace>(),
         openapi::delete("remove_node", NODE, "Removes a node from the cluster")
             .handler(remove_node)
             .query(&["timeout", "dead"]),
@@ -189,7 +122,7 @@ fn of_groups() -> [openapi::Operation; 4] {
         openapi::post("add_groups", "/v1/groups", "Adds groups")
             .idempotency(openapi::IdempotencyUse::AtMostOnce)
             .handler(add_groups)
-            .takes::<Groups>(),
+            .takes::<GroupsAdd>(),
         openapi::delete(
             "remove_group",
             GROUP,
@@ -199,10 +132,10 @@ fn of_groups() -> [openapi::Operation; 4] {
         .query(&["timeout", "undo"]),
         openapi::post("move_replica", replica, "Moves a replica to another node")
             .handler(move_replica)
-            .takes::<Move>(),
+            .takes::<ReplicaMove>(),
         openapi::post("move_vnodes", vnodes, "Moves vnodes to another group")
             .handler(move_vnodes)
-            .takes::<Vnodes>(),
+            .takes::<VnodesMove>(),
     ]
 }
 
@@ -237,7 +170,7 @@ async fn add_node(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
 }
 
 async fn replace_node(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
-    let Replace { with } = body::parse(&call.payload.read().await?)?;
+    let NodeReplace { with } = body::parse(&call.payload.read().await?)?;
     change_node(call, named, Change::Replace, with).await
 }
 
@@ -265,7 +198,7 @@ async fn change_node(
 }
 
 async fn add_groups(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let Groups { count } = body::parse_optional(&call.payload.read().await?)?;
+    let GroupsAdd { count } = body::parse_optional(&call.payload.read().await?)?;
     operate(call, Operation::AddGroups(count.unwrap_or(1))).await
 }
 
@@ -281,8 +214,22 @@ async fn remove_group(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem
 
 async fn move_replica(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
     let group = any_group(call.frontend, named)?;
-    let requested: Move = body::parse(&call.payload.read().await?)?;
-    operate(call, requested.of(group)?).await
+    let requested: ReplicaMove = body::parse(&call.payload.read().await?)?;
+    operate(call, replica_change(group, &requested)?).await
+}
+
+fn replica_change(group: u32, requested: &ReplicaMove) -> Result<Operation, Problem> {
+    match (requested.from, requested.to) {
+        (None, None) => Err(invalid(
+            "specify `from` (the node that loses a replica), `to` (the node that gains one), or both",
+        )),
+        (Some(0), _) | (_, Some(0)) => Err(invalid("node ids start at 1")),
+        (from, to) => Ok(Operation::MoveReplica(MoveReplica {
+            group,
+            from: from.unwrap_or(0),
+            to: to.unwrap_or(0),
+        })),
+    }
 }
 
 async fn rebuild_replica(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
@@ -297,7 +244,7 @@ async fn rebuild_replica(call: HttpCall<'_>, named: &str) -> Result<Answer, Prob
 }
 
 async fn move_vnodes(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let Vnodes { vnodes, to } = body::parse(&call.payload.read().await?)?;
+    let VnodesMove { vnodes, to } = body::parse(&call.payload.read().await?)?;
     operate(call, Operation::MoveVnodes(MoveVnodes { vnodes, to })).await
 }
 
@@ -330,37 +277,38 @@ async fn operate(call: HttpCall<'_>, operation: Operation) -> Result<Answer, Pro
         0 => StatusCode::OK,
         _ => StatusCode::ACCEPTED,
     };
-    Ok(reply::object(status, |object| {
-        object.number("level", operated.level.into());
-        if operated.change != 0 {
-            object.number("change", operated.change);
-        }
-        if operated.plan != 0 {
-            object.number("plan", operated.plan);
-        }
-    }))
+    let reply = Reply::ok(&Operated {
+        level: operated.level,
+        change: Some(operated.change).filter(|id| *id != 0),
+        plan: Some(operated.plan).filter(|id| *id != 0),
+    });
+    Ok(reply.with_status(status).into())
 }
 
 /// Converts a failed or rejected operation into a problem.
 pub(super) fn done(
     operated: Result<OperationResult, PlacementError>,
 ) -> Result<OperationResult, Problem> {
-    let operated = operated.map_err(|error| match error {
-        PlacementError::Invalid(_) => Problem::new(
-            Code::MixedVersions,
-            "the placement leader runs an older release that does not support this operation",
-        ),
-        PlacementError::Refused(why) => Problem::new(Code::BadTarget, why),
-        error => Problem::new(Code::Unavailable, error.to_string()),
-    })?;
+    let operated = operated.map_err(failure)?;
     if !operated.refusal.is_empty() {
         return Err(Problem::new(code(&operated.refusal), operated.detail));
     }
     Ok(operated)
 }
 
+pub(super) fn failure(error: PlacementError) -> Problem {
+    match error {
+        PlacementError::Invalid(_) => Problem::new(
+            Code::MixedVersions,
+            "the placement leader runs an older release that does not support this operation",
+        ),
+        PlacementError::Refused(why) => Problem::new(Code::BadTarget, why),
+        error => Problem::new(Code::Unavailable, error.to_string()),
+    }
+}
+
 /// Maps a rejection to its code. An unknown one, as from a newer release, becomes `BadTarget`.
-fn code(refusal: &str) -> Code {
+pub(super) fn code(refusal: &str) -> Code {
     let mut known = REFUSALS.iter().copied();
     let found = known.find(|code| code.name() == refusal);
     found.unwrap_or(Code::BadTarget)

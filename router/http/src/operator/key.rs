@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use caucus_access::Frontend;
-use caucus_access::json::name;
 use caucus_api::range::prefix_end;
+use caucus_http_types::Key;
+use caucus_http_types::ring::{Home, LeadingNode, PlainPrefix, PrefixGroups, RoutingKey};
 use caucus_ring::{NodeId, hash};
-use serde_json::{Value, json};
 
 use super::seen::{no_map, replicas};
 use super::{KeyNames, splits};
@@ -30,29 +30,33 @@ pub(super) fn describe(
     frontend: &Frontend,
     params: &Params<'_>,
     names: &KeyNames,
-) -> Result<Value, Problem> {
+) -> Result<Home, Problem> {
     let key = named(params, "key", "key64")?;
     let map = frontend.map().ok_or_else(no_map)?;
     let routing_key = map.routing_key(&key);
     let (vnode, group) = map.locate(&key);
     let leader = frontend.leader(group);
     let address = |node: NodeId| map.node(node).map(|node| node.client_address.clone());
-    let mut described = json!({
-        "position": format!("{:016x}", hash::position(routing_key.as_bytes())),
-        "vnode": vnode.0,
-        "group": group.0,
-        "leader": leader.map(|node| json!({ "node": node.0, "client_address": address(node) })),
-        "replicas": map.group(group).map(|group| replicas(&map, group)),
-        "epoch": map.epoch().0,
-    });
-    name(&mut described, "key", &key);
-    name(&mut described, "routing_key", routing_key.as_bytes());
+    let mut described = Home {
+        epoch: map.epoch().0,
+        group: group.0,
+        key: Key::of(&key),
+        leader: leader.map(|node| LeadingNode {
+            client_address: address(node),
+            node: node.0,
+        }),
+        position: format!("{:016x}", hash::position(routing_key.as_bytes())),
+        replicas: map.group(group).map(|group| replicas(&map, group)),
+        routing_key: RoutingKey::of(routing_key.as_bytes()),
+        vnode: vnode.0.into(),
+        ..Home::default()
+    };
     splits::add_range(&mut described, &map, vnode, &key, names);
     Ok(described)
 }
 
 /// Describes the groups that an operation on a prefix involves, whether or not they hold keys with that prefix.
-pub(super) fn describe_prefix(frontend: &Frontend, prefix: &[u8]) -> Result<Value, Problem> {
+pub(super) fn describe_prefix(frontend: &Frontend, prefix: &[u8]) -> Result<PrefixGroups, Problem> {
     // The empty prefix selects all keys.
     if !prefix.is_empty() {
         key::checked(Bytes::copy_from_slice(prefix))?;
@@ -61,12 +65,11 @@ pub(super) fn describe_prefix(frontend: &Frontend, prefix: &[u8]) -> Result<Valu
     let end = prefix_end(prefix).unwrap_or_default();
     let parts = map.split_by_group(&map.route_range(prefix, &end));
     let groups = Vec::from_iter(parts.iter().map(|(group, _)| group.0));
-    let mut described = json!({
-        "group_count": groups.len(),
-        "cluster_group_count": map.shares().len(),
-        "groups": groups,
-        "epoch": map.epoch().0,
-    });
-    name(&mut described, "prefix", prefix);
-    Ok(described)
+    Ok(PrefixGroups {
+        cluster_group_count: map.shares().len(),
+        epoch: map.epoch().0,
+        group_count: groups.len(),
+        groups,
+        prefix: PlainPrefix::of(prefix),
+    })
 }

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use caucus_access::Frontend;
-use caucus_access::json::name;
-use serde_json::Value;
+use caucus_http_types::ring::ReportedPrefix;
 
 /// The text that replaces a name in a sentence.
 const HIDDEN: &str = "(hidden)";
@@ -32,17 +31,14 @@ impl KeyNames {
         key.is_empty() || (self.0)(key)
     }
 
-    /// Sets `field` to the name, or else `field` with the suffix `_hidden` to true.
-    pub(crate) fn write(&self, row: &mut Value, field: &str, key: &[u8]) {
-        self.write_derived(row, field, key, key);
+    /// Returns the name if the caller may see it.
+    pub(crate) fn visible<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
+        self.is_visible(key).then_some(key)
     }
 
-    /// Like [`write`](Self::write), for a name that reveals no more than `source`, such as the end of a directory.
-    pub(super) fn write_derived(&self, row: &mut Value, field: &str, key: &[u8], source: &[u8]) {
-        match self.is_visible(source) {
-            true => name(row, field, key),
-            false => row[format!("{field}_hidden")] = true.into(),
-        }
+    pub(crate) fn prefix(&self, prefix: &[u8]) -> ReportedPrefix {
+        self.visible(prefix)
+            .map_or_else(ReportedPrefix::hidden, ReportedPrefix::of)
     }
 
     /// Quotes a name for a sentence.

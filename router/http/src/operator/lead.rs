@@ -5,32 +5,27 @@ use caucus_api::placement::operate::Operation;
 use caucus_api::shard::lead_transfer::Refusal;
 use caucus_api::shard::{LeadTransfer, TransferLead};
 use caucus_api::{Failure, ReplyBody, RequestBody};
+use caucus_http_types::cluster::{self as shown, GroupLeader};
 use caucus_ring::GroupId;
-use http::StatusCode;
 use tokio::time::{Duration, Instant, sleep};
 
 use super::{any_group, change};
 use crate::body;
 use crate::call::HttpCall;
 use crate::problem::{Code, Problem};
-use crate::reply::{self, Answer};
+use crate::reply::Reply;
 
 /// The wait for a newer map.
 const MAP_PAUSE: Duration = Duration::from_millis(50);
 
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "LeadTransfer")]
-pub(super) struct Transfer {
-    /// The target node. If omitted, the best candidate is chosen.
-    to: Option<u32>,
-}
-
 /// Responds once leadership has moved, or immediately if the target is already the leader.
-pub(super) async fn transfer(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+pub(super) async fn transfer(
+    call: HttpCall<'_>,
+    named: &str,
+) -> Result<Reply<GroupLeader>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let group = any_group(frontend, named)?;
-    let requested: Transfer = body::parse_optional(&call.payload.read().await?)?;
+    let requested: shown::LeadTransfer = body::parse_optional(&call.payload.read().await?)?;
     let to = requested.to.unwrap_or(0);
     if requested.to == Some(0) {
         return Err(Problem::new(Code::InvalidRequest, "node ids start at 1"));
@@ -62,14 +57,11 @@ pub(super) async fn transfer(call: HttpCall<'_>, named: &str) -> Result<Answer, 
     }
 }
 
-fn leads(group: u32, leader: u32) -> Answer {
-    reply::object(StatusCode::OK, |object| {
-        object.number("group", group.into());
-        object.number("leader", leader.into());
-    })
+fn leads(group: u32, leader: u32) -> Reply<GroupLeader> {
+    Reply::ok(&GroupLeader { group, leader })
 }
 
-fn described(group: u32, to: u32, reported: LeadTransfer) -> Result<Answer, Problem> {
+fn described(group: u32, to: u32, reported: LeadTransfer) -> Result<Reply<GroupLeader>, Problem> {
     let refusal = Refusal::try_from(reported.refusal).map_err(|_| {
         let why = format!("the leader of group {group} refused the transfer for a reason that this release does not know");
         Problem::new(Code::Unavailable, why)

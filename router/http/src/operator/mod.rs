@@ -12,7 +12,6 @@ mod recover;
 mod ring;
 mod routes;
 mod seen;
-mod split_points;
 mod splits;
 mod stop;
 mod top;
@@ -28,61 +27,46 @@ use std::time::Duration;
 use caucus_access::Frontend;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Explain, Forecast};
-use caucus_ring::ClusterMap;
-use serde_json::{Value, json};
+use caucus_http_types::cluster::{Group, Node, NodeWithReplicas};
+use caucus_http_types::rebalance::{Held, Rebalance, RebalancePlan};
+use caucus_http_types::ring::{RingLookup, Vnode};
+use caucus_ring::{ClusterMap, GroupId, NodeId};
 use tokio::time::Instant;
 
-use self::seen::ObservedCluster;
 use super::problem::{Code, Problem};
 use crate::call::HttpCall;
+use crate::reply::Reply;
 
 /// The status of rebalancing omits its progress if the placement leader does not respond within this time.
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);
 
-async fn cluster(call: HttpCall<'_>) -> Result<Value, Problem> {
-    let seen = ObservedCluster::observe(&call.views.system).await?;
-    let (map, mut cluster) = (&seen.map, health::describe(&seen));
-    let pending = map.pending();
-    let resizing = Value::from_iter(pending.resizing.iter().map(|group| group.0));
-    cluster["cluster_id"] = map.cluster_id().to_string().into();
-    cluster["epoch"] = map.epoch().0.into();
-    cluster["level"] = pending.level.into();
-    cluster["vnodes"] = map.ring().vnodes().into();
-    cluster["replication"] = json!({ "factor": pending.replication, "resizing": resizing });
-    cluster["nodes"] = seen.nodes().into();
-    cluster["placement"] = json!({ "replicas": seen.replicas(map.placement()) });
-    cluster["groups"] = seen.groups().into();
-    if let Some(follow) = crate::follow::summary(call.frontend) {
-        cluster["follow"] = follow;
-    }
-    Ok(cluster)
+async fn nodes(call: HttpCall<'_>) -> Result<Reply<Vec<Node>>, Problem> {
+    Ok(Reply::ok(&seen::nodes(&seen::observe(&call).await?)))
 }
 
-async fn nodes(call: HttpCall<'_>) -> Result<Value, Problem> {
-    let seen = ObservedCluster::observe(&call.views.system).await?;
-    Ok(seen.nodes().into())
+async fn node(call: HttpCall<'_>, named: &str) -> Result<Reply<NodeWithReplicas>, Problem> {
+    let observed = seen::observe(&call).await?;
+    let id = named.parse().ok().map(NodeId);
+    let found = id.and_then(|id| observed.map.node(id));
+    let found = found.ok_or_else(|| missing(Code::NodeNotFound, "node", named))?;
+    let mut node = seen::node(&observed, found);
+    node.groups = Some(seen::replicas_of_node(&observed, found.id));
+    Ok(Reply::ok(&NodeWithReplicas { node }))
 }
 
-async fn node(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
-    let seen = ObservedCluster::observe(&call.views.system).await?;
-    let number = named.parse().ok();
-    let found = number.and_then(|number| seen.node(number));
-    found.ok_or_else(|| missing(Code::NodeNotFound, "node", named))
+async fn groups(call: HttpCall<'_>) -> Result<Reply<Vec<Group>>, Problem> {
+    Ok(Reply::ok(&seen::groups(&seen::observe(&call).await?)))
 }
 
-async fn groups(call: HttpCall<'_>) -> Result<Value, Problem> {
-    let seen = ObservedCluster::observe(&call.views.system).await?;
-    Ok(seen.groups().into())
+async fn group(call: HttpCall<'_>, named: &str) -> Result<Reply<Group>, Problem> {
+    let observed = seen::observe(&call).await?;
+    let id = named.parse().ok().map(GroupId);
+    let found = id.and_then(|id| observed.map.group(id));
+    let found = found.ok_or_else(|| missing(Code::GroupNotFound, "group", named))?;
+    Ok(Reply::ok(&seen::single_group(&observed, found)))
 }
 
-async fn group(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
-    let seen = ObservedCluster::observe(&call.views.system).await?;
-    let number = named.parse().ok();
-    let found = number.and_then(|number| seen.group(number));
-    found.ok_or_else(|| missing(Code::GroupNotFound, "group", named))
-}
-
-async fn vnodes(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn vnodes(call: HttpCall<'_>) -> Result<Reply<Vec<Vnode>>, Problem> {
     let map = call.views.system.map().ok_or_else(seen::no_map)?;
     let group = call.params.text("group")?;
     let wanted = group.map(|named| number_of(&map, named)).transpose()?;
@@ -94,10 +78,11 @@ async fn vnodes(call: HttpCall<'_>) -> Result<Value, Problem> {
         .views
         .system
         .load(Instant::now() + seen::REPORT_TIMEOUT);
-    Ok(ring::vnodes(&map, load.await.as_ref(), vnodes).into())
+    let described = ring::vnodes(&map, load.await.as_ref(), vnodes);
+    Ok(Reply::ok(&described))
 }
 
-async fn vnode(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
+async fn vnode(call: HttpCall<'_>, named: &str) -> Result<Reply<Vnode>, Problem> {
     let map = call.views.system.map().ok_or_else(seen::no_map)?;
     let number: Option<u32> = named.parse().ok();
     let found = map
@@ -109,34 +94,32 @@ async fn vnode(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
         .views
         .system
         .load(Instant::now() + seen::REPORT_TIMEOUT);
-    Ok(ring::vnodes(&map, load.await.as_ref(), std::iter::once(found)).swap_remove(0))
+    let described = ring::vnodes(&map, load.await.as_ref(), std::iter::once(found));
+    Ok(Reply::ok(&described[0]))
 }
 
-async fn ring(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn ring(call: HttpCall<'_>) -> Result<Reply<RingLookup>, Problem> {
     let has_key = call
         .params
         .get("key")
         .or(call.params.get("key64"))
         .is_some();
-    match (has_key, call.params.get("prefix")) {
+    let (system, names) = (&call.views.system, KeyNames::of(call.frontend));
+    Ok(Reply::ok(&match (has_key, call.params.get("prefix")) {
         (false, None) => {
-            let map = call.views.system.map().ok_or_else(seen::no_map)?;
-            Ok(ring::ring(&map, &KeyNames::of(call.frontend)))
+            let map = system.map().ok_or_else(seen::no_map)?;
+            RingLookup::Ring(ring::ring(&map, &names))
         }
-        (false, Some(prefix)) => key::describe_prefix(&call.views.system, prefix),
-        (true, Some(_)) => Err(Problem::new(
-            Code::BadQueryValue,
-            "specify either a key or a `prefix`",
-        )),
-        (true, None) => key::describe(
-            &call.views.system,
-            call.params,
-            &KeyNames::of(call.frontend),
-        ),
-    }
+        (false, Some(prefix)) => RingLookup::Prefix(key::describe_prefix(system, prefix)?),
+        (true, None) => RingLookup::Key(key::describe(system, call.params, &names)?.into()),
+        (true, Some(_)) => {
+            let why = "specify either a key or a `prefix`";
+            return Err(Problem::new(Code::BadQueryValue, why));
+        }
+    }))
 }
 
-async fn rebalance(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn rebalance(call: HttpCall<'_>) -> Result<Reply<Rebalance>, Problem> {
     let map = call.views.system.map().ok_or_else(seen::no_map)?;
     let mut progress = None;
     if ring::may_have_progress(&map) {
@@ -145,22 +128,24 @@ async fn rebalance(call: HttpCall<'_>) -> Result<Value, Problem> {
         progress = reported.and_then(|it| it.progress);
     }
     let names = KeyNames::of(call.frontend);
-    Ok(ring::rebalance(&map, &names, progress.as_ref()))
+    Ok(Reply::ok(&ring::rebalance(&map, &names, progress.as_ref())))
 }
 
-async fn plan(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn plan(call: HttpCall<'_>) -> Result<Reply<RebalancePlan>, Problem> {
     let frontend = &call.views.system;
     let requested = Operation::Forecast(Forecast {});
     let forecast = change::done(frontend.operate(requested, call.deadline).await)?;
     let map = frontend.map().ok_or_else(seen::no_map)?;
-    Ok(ring::plan(&map, &forecast, &KeyNames::of(call.frontend)))
+    let names = KeyNames::of(call.frontend);
+    Ok(Reply::ok(&ring::plan(&map, &forecast, &names)))
 }
 
-async fn explain(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn explain(call: HttpCall<'_>) -> Result<Reply<Vec<Held>>, Problem> {
     let frontend = &call.views.system;
     let requested = Operation::Explain(Explain {});
     let reported = change::done(frontend.operate(requested, call.deadline).await)?;
-    Ok(ring::explain(&reported, &KeyNames::of(call.frontend)))
+    let names = KeyNames::of(call.frontend);
+    Ok(Reply::ok(&ring::explain(&reported, &names)))
 }
 
 /// Resolves the data group that a path segment or parameter names.

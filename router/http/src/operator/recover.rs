@@ -3,45 +3,21 @@
 use std::collections::BTreeSet;
 
 use caucus_accounts::ClusterPrivilege;
+use caucus_http_types::cluster::{self as shown, GroupRecovery, GroupsRecover, SetAsideDiscarded};
 use caucus_router::{Disagreement, RecoveredGroup, RecoveryError, RecoveryReport, SetAsideReplica};
-use serde_json::{Value, json};
 
 use crate::call::{HttpCall, require};
-use crate::openapi::{self, fields, number, or_null, word};
+use crate::openapi;
 use crate::problem::{Code, Problem};
+use crate::reply::Reply;
 use crate::{body, lease};
 
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct GroupsRecover {
-    /// The groups to recover; 0 is the placement group. If omitted, all groups without a quorum are recovered.
-    #[serde(default)]
-    groups: Vec<u32>,
-    /// The `lost_nodes` of the plan, as the confirmation. If omitted, the request only returns the plan.
-    lost_nodes: Option<Vec<u32>>,
-}
-
 pub(super) fn operation() -> openapi::Operation {
-    let group = fields().numbers("group node replica");
-    let group = group.has("complete_revision", or_null(number()));
-    let finding = fields().numbers("group keys").texts("state detail");
-    let finding = finding.booleans("repaired").list("leases", lease::schema());
-    let kept = fields().numbers("group node replica");
-    let kept = kept.has("reason", word("stopped disputed possibly_newer"));
-    let report = fields()
-        .booleans("recovered")
-        .list("lost_nodes", number())
-        .list("groups", group.named("RecoveredGroup"))
-        .list("set_aside?", kept.named("SetAsideReplica"))
-        .list("partial_transactions", number())
-        .list("disagreements", finding.named("Disagreement"))
-        .has("consistent_revision", or_null(number()));
     let summary = "Plans or executes the recovery of groups that have lost their quorum";
     openapi::post("recover_groups", "/v1/cluster/recover", summary)
         .repeated()
         .handler(recover)
         .takes::<GroupsRecover>()
-        .gives(200, report.named("GroupRecovery"))
         .fails(&[
             Code::MixedVersions,
             Code::GroupNotFound,
@@ -51,7 +27,7 @@ pub(super) fn operation() -> openapi::Operation {
         ])
 }
 
-async fn recover(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn recover(call: HttpCall<'_>) -> Result<Reply<GroupRecovery>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let requested: GroupsRecover = body::parse_optional(&call.payload.read().await?)?;
     let groups = BTreeSet::from_iter(requested.groups);
@@ -61,7 +37,7 @@ async fn recover(call: HttpCall<'_>) -> Result<Value, Problem> {
         .recover_groups(groups, lost_nodes, deadline)
         .await?;
     let report = done.map_err(|error| Problem::new(code(&error), error.to_string()))?;
-    Ok(described(&report, is_confirmed))
+    Ok(Reply::ok(&described(&report, is_confirmed)))
 }
 
 pub(super) fn discard_operation() -> openapi::Operation {
@@ -69,18 +45,17 @@ pub(super) fn discard_operation() -> openapi::Operation {
     openapi::delete("discard_set_aside", "/v1/nodes/{node}/set-aside", summary)
         .repeated()
         .handler(discard)
-        .gives(200, fields().numbers("node").named("SetAsideDiscarded"))
         .fails(&[Code::NodeNotFound, Code::Unavailable])
 }
 
-async fn discard(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
+async fn discard(call: HttpCall<'_>, named: &str) -> Result<Reply<SetAsideDiscarded>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     require(frontend, ClusterPrivilege::Admin, deadline).await?;
     let map = call.views.system.map().ok_or_else(super::no_map)?;
     let node = super::stop::find(&map, named)?.0;
     let done = frontend.discard_set_aside(node, deadline).await?;
     done.map_err(|why| Problem::new(Code::Unavailable, format!("node {node}: {why}")))?;
-    Ok(json!({ "node": node }))
+    Ok(Reply::ok(&SetAsideDiscarded { node }))
 }
 
 fn code(error: &RecoveryError) -> Code {
@@ -93,41 +68,37 @@ fn code(error: &RecoveryError) -> Code {
     }
 }
 
-fn described(report: &RecoveryReport, is_recovered: bool) -> Value {
-    let group = |it: &RecoveredGroup| {
-        json!({
-            "group": it.group,
-            "node": it.node,
-            "replica": it.replica,
-            "complete_revision": it.complete_revision,
-        })
+fn described(report: &RecoveryReport, is_recovered: bool) -> GroupRecovery {
+    let group = |it: &RecoveredGroup| shown::RecoveredGroup {
+        complete_revision: it.complete_revision,
+        group: it.group,
+        node: it.node,
+        replica: it.replica,
     };
-    let kept = |SetAsideReplica { member, reason }: &SetAsideReplica| {
-        json!({
-            "group": member.group,
-            "node": member.node,
-            "replica": member.replica,
-            "reason": reason,
-        })
+    let kept = |it: &SetAsideReplica| shown::SetAsideReplica {
+        group: it.member.group,
+        node: it.member.node,
+        reason: it.reason.into(),
+        replica: it.member.replica,
     };
-    json!({
-        "recovered": is_recovered,
-        "lost_nodes": report.lost_nodes,
-        "groups": report.groups.iter().map(group).collect::<Vec<_>>(),
-        "set_aside": report.set_aside.iter().map(kept).collect::<Vec<_>>(),
-        "partial_transactions": report.partial_transactions,
-        "consistent_revision": report.consistent_revision,
-        "disagreements": report.disagreements.iter().map(finding).collect::<Vec<_>>(),
-    })
+    GroupRecovery {
+        consistent_revision: report.consistent_revision,
+        disagreements: report.disagreements.iter().map(finding).collect(),
+        groups: report.groups.iter().map(group).collect(),
+        lost_nodes: report.lost_nodes.iter().copied().collect(),
+        partial_transactions: report.partial_transactions.clone(),
+        recovered: is_recovered,
+        set_aside: report.set_aside.iter().map(kept).collect(),
+    }
 }
 
-fn finding(it: &Disagreement) -> Value {
-    json!({
-        "group": it.group,
-        "state": it.state.name(),
-        "repaired": it.is_repaired,
-        "keys": it.keys,
-        "leases": it.leases.iter().copied().map(lease::show).collect::<Vec<_>>(),
-        "detail": it.to_string(),
-    })
+fn finding(it: &Disagreement) -> shown::Disagreement {
+    shown::Disagreement {
+        detail: it.to_string(),
+        group: it.group,
+        keys: it.keys,
+        leases: it.leases.iter().copied().map(lease::show).collect(),
+        repaired: it.is_repaired,
+        state: it.state.name().to_owned(),
+    }
 }

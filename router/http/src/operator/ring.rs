@@ -1,10 +1,16 @@
-//! JSON views of ring ownership and moves.
+//! Describes the ownership of the ring, and its moves and plans.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use caucus_api::placement::{Load, OperationResult, PlannedMove, RebalanceProgress, VnodeLoad};
+use caucus_api::placement::{
+    CopyProgress, Load, OperationResult, PlannedMove, RebalanceProgress, VnodeLoad,
+};
+use caucus_http_types::rebalance::{
+    self as shown, DrainingNode, Held, NewGroupStep, PlanSummary, PlannedShare, QueuedMove,
+    Rebalance, RebalancePlan, ReplicaStep, RunningReplicaMove, Step, VnodeMoveState,
+};
+use caucus_http_types::ring::{Ring, Share, Vnode as ShownVnode};
 use caucus_ring::{ClusterMap, FormatLevel, GroupId, NodeId, ReplicaId, Vnode, VnodeMove};
-use serde_json::{Value, json};
 
 use super::top::rounded;
 use super::{KeyNames, splits};
@@ -23,7 +29,7 @@ pub(super) fn shares(map: &ClusterMap) -> Shares {
 }
 
 /// Returns a vnode's share of the ring.
-fn arc(map: &ClusterMap, vnode: Vnode) -> f64 {
+pub(super) fn arc(map: &ClusterMap, vnode: Vnode) -> f64 {
     map.ring().arc(vnode).unwrap_or(0) as f64 / 2f64.powi(64)
 }
 
@@ -60,7 +66,7 @@ pub(super) fn vnodes(
     map: &ClusterMap,
     load: Option<&Load>,
     vnodes: impl Iterator<Item = Vnode>,
-) -> Vec<Value> {
+) -> Vec<ShownVnode> {
     let sums = load.map(|load| {
         let mut sums = BTreeMap::<Vnode, VnodeLoad>::new();
         for (vnode, _, part) in load_by_group(map, load) {
@@ -71,76 +77,72 @@ pub(super) fn vnodes(
     let described = vnodes.map(|vnode| {
         let sum = sums.as_ref().map(|sums| sums.get(&vnode));
         let sum = sum.map(|sum| sum.copied().unwrap_or_default());
-        let mut described = vnode_row(map, vnode, map.owner(vnode).0, sum);
-        if map.splits().is_split(vnode) {
-            described["split_groups"] = json!(splits::groups_of(map, vnode));
+        ShownVnode {
+            arc_share: arc(map, vnode),
+            bytes: sum.map(|load| load.bytes),
+            group: map.owner(vnode).0,
+            reads_per_s: sum.map(|load| rounded(load.reads)),
+            split_groups: match map.splits().is_split(vnode) {
+                true => Vec::from_iter(splits::groups_of(map, vnode)),
+                false => Vec::new(),
+            },
+            vnode: vnode.0.into(),
+            writes_per_s: sum.map(|load| rounded(load.writes)),
         }
-        described
     });
     described.collect()
 }
 
-/// Describes a vnode, or one group's part of it.
-pub(super) fn vnode_row(
-    map: &ClusterMap,
-    vnode: Vnode,
-    group: u32,
-    load: Option<VnodeLoad>,
-) -> Value {
-    json!({
-        "vnode": vnode.0,
-        "group": group,
-        "arc_share": arc(map, vnode),
-        "bytes": load.map(|load| load.bytes),
-        "reads_per_s": load.map(|load| rounded(load.reads)),
-        "writes_per_s": load.map(|load| rounded(load.writes)),
-    })
-}
-
-/// Adds a list unless it is empty, so that a response has no fields for splits in a cluster without them.
-fn with_list(mut described: Value, field: &str, items: Vec<Value>) -> Value {
-    if !items.is_empty() {
-        described[field] = items.into();
-    }
-    described
-}
-
 /// Describes each group's share of the ring.
-fn group_shares(map: &ClusterMap) -> Vec<Value> {
+fn group_shares(map: &ClusterMap) -> Vec<Share> {
     let shares = shares(map);
     let groups = map.groups().iter().map(|group| {
         let (vnodes, arc) = shares.get(&group.id).copied().unwrap_or((0, 0.0));
-        json!({ "group": group.id.0, "vnodes": vnodes, "arc_share": arc })
+        Share {
+            arc_share: arc,
+            group: group.id.0,
+            vnodes,
+        }
     });
     groups.collect()
 }
 
 /// Describes each group's share of the ring, and the split directories.
-pub(super) fn ring(map: &ClusterMap, names: &KeyNames) -> Value {
-    let described = json!({
-        "epoch": map.epoch().0,
-        "vnodes": map.ring().vnodes(),
-        "groups": group_shares(map),
-    });
-    with_list(described, "splits", splits::directories(map, names))
+pub(super) fn ring(map: &ClusterMap, names: &KeyNames) -> Ring {
+    Ring {
+        epoch: map.epoch().0,
+        groups: group_shares(map),
+        splits: splits::directories(map, names),
+        vnodes: map.ring().vnodes(),
+    }
 }
 
 /// Describes a move in progress. A move of key ranges has 0 vnodes, and names its directory.
-fn running_move(map: &ClusterMap, number: u64, known: &VnodeMove, names: &KeyNames) -> Value {
+fn running_move(
+    map: &ClusterMap,
+    change: u64,
+    known: &VnodeMove,
+    copy: Option<&CopyProgress>,
+    names: &KeyNames,
+) -> shown::VnodeMove {
     let homes = known.vnodes.homes();
-    let mut described = json!({
-        "change": number,
-        "from": known.from.0,
-        "to": known.to.0,
-        "vnodes": homes.len(),
-        "state": if known.is_flipped { "cleaning" } else { "copying" },
-    });
     let first = known.vnodes.iter().next().filter(|_| homes.is_empty());
     let directory = first.and_then(|(vnode, start, _)| splits::directory_of(map, vnode, start));
-    if let Some(directory) = directory {
-        names.write(&mut described, "prefix", &directory.prefix);
+    shown::VnodeMove {
+        change,
+        copied_bytes: copy.map(|it| it.copied_bytes),
+        from: known.from.0,
+        prefix: directory
+            .map(|it| names.prefix(&it.prefix))
+            .unwrap_or_default(),
+        remaining_bytes: copy.map(|it| it.remaining_bytes),
+        state: match known.is_flipped {
+            true => VnodeMoveState::Cleaning,
+            false => VnodeMoveState::Copying,
+        },
+        to: known.to.0,
+        vnodes: homes.len(),
     }
-    described
 }
 
 /// Whether the placement leader may have progress to report.
@@ -156,102 +158,98 @@ pub(super) fn may_have_progress(map: &ClusterMap) -> bool {
     !is_idle && pending.supports(FormatLevel::Release0_6)
 }
 
-/// Adds the progress of a running move or membership change, if it is known.
-fn with_copy(mut described: Value, change: u64, progress: Option<&RebalanceProgress>) -> Value {
-    let mut copies = progress.into_iter().flat_map(|it| &it.copies);
-    if let Some(copy) = copies.find(|it| it.change == change) {
-        described["copied_bytes"] = json!(copy.copied_bytes);
-        described["remaining_bytes"] = json!(copy.remaining_bytes);
-    }
-    described
-}
-
 /// Describes current and planned moves, their progress, and each group's share.
 pub(super) fn rebalance(
     map: &ClusterMap,
     names: &KeyNames,
     progress: Option<&RebalanceProgress>,
-) -> Value {
+) -> Rebalance {
     let pending = map.pending();
+    let copy_of = |change: u64| progress?.copies.iter().find(|it| it.change == change);
     let moves = pending.moves.iter();
-    let moves = moves.map(|(number, known)| {
-        with_copy(running_move(map, *number, known, names), *number, progress)
+    let moves =
+        moves.map(|(change, known)| running_move(map, *change, known, copy_of(*change), names));
+    let planned = pending.planned.iter().map(|planned| QueuedMove {
+        from: planned.from.0,
+        to: planned.to.0,
+        vnodes: planned.vnodes.len(),
     });
-    let planned = pending.planned.iter().map(|planned| {
-        json!({
-            "from": planned.from.0,
-            "to": planned.to.0,
-            "vnodes": planned.vnodes.len(),
-        })
-    });
-    let mut described = json!({
-        "epoch": map.epoch().0,
-        "paused": pending.is_paused,
-        "moves": moves.collect::<Vec<_>>(),
-        "planned": planned.collect::<Vec<_>>(),
-        "emptying": pending.emptying,
-        "groups": group_shares(map),
-    });
-    if let Some(progress) = progress {
-        described["progress"] = json!({
-            "copied_bytes": progress.copied_bytes,
-            "remaining_bytes": progress.remaining_bytes,
-            "bytes_per_s": progress.bytes_per_second,
-            "remaining_seconds": progress.remaining_seconds,
-        });
-    }
     let groups = || map.groups().iter().chain([map.placement()]);
-    let replicas = groups().filter_map(|group| {
+    let replica_moves = groups().filter_map(|group| {
         let change = pending.replicas.get(&group.id)?;
         let node = |id: Option<ReplicaId>| Some(group.replica(id?)?.node.0);
-        let [from, to] = [change.leaves, change.joins].map(|id| node(id).unwrap_or(0));
-        let row = json!({ "group": group.id.0, "from": from, "to": to });
-        Some(with_copy(row, change.number, progress))
+        let copy = copy_of(change.number);
+        Some(RunningReplicaMove {
+            copied_bytes: copy.map(|it| it.copied_bytes),
+            from: node(change.leaves).unwrap_or(0),
+            group: group.id.0,
+            remaining_bytes: copy.map(|it| it.remaining_bytes),
+            to: node(change.joins).unwrap_or(0),
+        })
     });
-    let draining = pending.draining.iter().filter_map(|node| {
-        let left = groups().filter(|it| it.replica_on(*node).is_some()).count();
-        (left > 0).then(|| json!({ "node": node.0, "replicas": left }))
+    let draining = pending.draining.iter().map(|node| DrainingNode {
+        node: node.0,
+        replicas: groups().filter(|it| it.replica_on(*node).is_some()).count(),
     });
-    let described = with_list(described, "range_moves", splits::range_moves(map, names));
-    let described = with_list(described, "replica_moves", replicas.collect());
-    with_list(described, "draining", draining.collect())
+    Rebalance {
+        draining: draining.filter(|it| it.replicas > 0).collect(),
+        emptying: pending.emptying.iter().map(|group| group.0).collect(),
+        epoch: map.epoch().0,
+        groups: group_shares(map),
+        moves: moves.collect(),
+        paused: pending.is_paused,
+        planned: planned.collect(),
+        progress: progress.map(|it| shown::RebalanceProgress {
+            bytes_per_s: it.bytes_per_second,
+            copied_bytes: it.copied_bytes,
+            remaining_bytes: it.remaining_bytes,
+            remaining_seconds: it.remaining_seconds,
+        }),
+        range_moves: splits::range_moves(map, names),
+        replica_moves: replica_moves.collect(),
+    }
 }
 
-/// Adds the changes of a plan and their cost, in the format that `POST /v1/rebalance/apply` accepts.
-pub(super) fn with_changes(
-    mut described: Value,
-    map: &ClusterMap,
-    plan: &OperationResult,
-) -> Value {
-    let mut steps = Vec::from_iter(plan.planned.iter().map(|planned| {
-        let arcs = known(map, planned).map(|vnode| arc(map, vnode));
-        json!({
-            "from": planned.from,
-            "to": planned.to,
-            "arc_share": arcs.sum::<f64>(),
-            "vnodes": planned.vnodes,
-        })
-    }));
-    let mut replicas = Vec::from_iter(plan.planned_replicas.iter().map(|moved| {
-        let is_drain = map.pending().draining.contains(&NodeId(moved.from));
-        json!({ "group": moved.group, "from": moved.from, "to": moved.to, "drain": is_drain })
-    }));
-    if let Some(estimate) = &plan.estimate {
-        let rows = steps.iter_mut().zip(&estimate.move_bytes);
-        for (row, bytes) in rows.chain(replicas.iter_mut().zip(&estimate.replica_bytes)) {
-            row["bytes"] = json!(bytes);
-        }
-        described["bytes"] = estimate.bytes.into();
-        described["estimated_seconds"] = estimate.seconds.into();
+/// Describes only the changes of a plan and their cost, in the format that `POST /v1/rebalance/apply` accepts.
+pub(super) fn changes(map: &ClusterMap, plan: &OperationResult) -> RebalancePlan {
+    let estimate = plan.estimate.as_ref();
+    let steps = plan
+        .planned
+        .iter()
+        .enumerate()
+        .map(|(index, planned)| Step {
+            arc_share: known(map, planned).map(|vnode| arc(map, vnode)).sum(),
+            bytes: estimate.and_then(|it| it.move_bytes.get(index).copied()),
+            from: planned.from,
+            to: planned.to,
+            vnodes: planned.vnodes.clone(),
+        });
+    let replicas = plan.planned_replicas.iter().enumerate();
+    let replicas = replicas.map(|(index, moved)| ReplicaStep {
+        bytes: estimate.and_then(|it| it.replica_bytes.get(index).copied()),
+        drain: Some(map.pending().draining.contains(&NodeId(moved.from))),
+        from: moved.from,
+        group: moved.group,
+        to: moved.to,
+    });
+    let new_groups = plan.new_groups.iter().map(|it| NewGroupStep {
+        group: it.group,
+        nodes: it.nodes.clone(),
+    });
+    RebalancePlan {
+        bytes: estimate.map(|it| it.bytes),
+        epoch: plan.epoch,
+        estimated_seconds: estimate.map(|it| it.seconds),
+        new_groups: new_groups.collect(),
+        original: Some(PlanSummary {
+            epoch: plan.epoch,
+            steps: plan.planned.len() as u64,
+        }),
+        removed_groups: plan.removed_groups.clone(),
+        replicas: replicas.collect(),
+        steps: steps.collect(),
+        ..RebalancePlan::default()
     }
-    described["original"] = json!({ "epoch": plan.epoch, "steps": steps.len() });
-    described["replicas"] = replicas.into();
-    described["steps"] = steps.into();
-    let new = plan.new_groups.iter();
-    let new = new.map(|it| json!({ "group": it.group, "nodes": it.nodes }));
-    let described = with_list(described, "new_groups", new.collect());
-    let removed = plan.removed_groups.iter().map(|group| json!(group));
-    with_list(described, "removed_groups", removed.collect())
 }
 
 fn known(map: &ClusterMap, planned: &PlannedMove) -> impl Iterator<Item = Vnode> {
@@ -260,7 +258,11 @@ fn known(map: &ClusterMap, planned: &PlannedMove) -> impl Iterator<Item = Vnode>
 }
 
 /// Describes the planned moves, and each group's share after they complete.
-pub(super) fn plan(map: &ClusterMap, forecast: &OperationResult, names: &KeyNames) -> Value {
+pub(super) fn plan(
+    map: &ClusterMap,
+    forecast: &OperationResult,
+    names: &KeyNames,
+) -> RebalancePlan {
     let now = shares(map);
     let mut planned: BTreeMap<GroupId, f64> = BTreeMap::new();
     let mut carry = |vnode: Vnode, to: GroupId| {
@@ -280,29 +282,27 @@ pub(super) fn plan(map: &ClusterMap, forecast: &OperationResult, names: &KeyName
     let groups = ids.iter().map(|id| {
         let share = now.get(id).map_or(0.0, |share| share.1);
         let change = planned.get(id).copied().unwrap_or(0.0);
-        json!({
-            "group": id.0,
-            "arc_share": share,
-            "planned_share": (share + change).max(0.0),
-        })
+        PlannedShare {
+            arc_share: share,
+            group: id.0,
+            planned_share: (share + change).max(0.0),
+        }
     });
-    let waits_for = Some(&forecast.detail).filter(|reason| !reason.is_empty());
-    let described = json!({ "epoch": forecast.epoch, "waits_for": waits_for });
-    let mut described = with_changes(described, map, forecast);
-    described["groups"] = Value::from_iter(groups);
-    with_list(described, "range_moves", splits::range_moves(map, names))
+    RebalancePlan {
+        groups: groups.collect(),
+        range_moves: splits::range_moves(map, names),
+        waits_for: Some(forecast.detail.clone()).filter(|reason| !reason.is_empty()),
+        ..changes(map, forecast)
+    }
 }
 
 /// Describes deviations from the desired placement, with their causes and remedies.
-pub(super) fn explain(reported: &OperationResult, names: &KeyNames) -> Value {
-    let held = reported.held.iter().map(|held| {
-        let remedy = Some(&held.remedy).filter(|remedy| !remedy.is_empty());
-        let [what, why] = [&held.what, &held.why].map(|phrase| names.filter_phrase(phrase));
-        let mut described = json!({ "what": what, "why": why, "remedy": remedy });
-        if held.is_skew {
-            described["skew"] = true.into();
-        }
-        described
+pub(super) fn explain(reported: &OperationResult, names: &KeyNames) -> Vec<Held> {
+    let held = reported.held.iter().map(|held| Held {
+        remedy: Some(held.remedy.clone()).filter(|remedy| !remedy.is_empty()),
+        skew: held.is_skew,
+        what: names.filter_phrase(&held.what),
+        why: names.filter_phrase(&held.why),
     });
     held.collect()
 }

@@ -5,29 +5,22 @@ use std::sync::Arc;
 use caucus_access::Frontend;
 use caucus_api::placement::SetRoute;
 use caucus_api::placement::operate::Operation;
-use caucus_api::znode;
-use caucus_ring::{ClusterMap, Revision, Rule, RuleEntry, Rules, wire};
-use serde_json::{Value, json};
+use caucus_http_types::ring::{RequestedRule, Route, RouteRule, RouteSet, Routes};
+use caucus_ring::{ClusterMap, Rule, RuleEntry, Rules, wire};
 use tokio::time::Instant;
 
 use super::change::done;
 use super::{KeyNames, key, seen};
-use crate::body;
 use crate::call::HttpCall;
-use crate::openapi::{self, fields, number, word};
-use crate::problem::{Code, Problem};
+use crate::problem::{Code, Problem, invalid};
+use crate::reply::Reply;
+use crate::{body, openapi};
 
 /// The query parameters of `PUT` and `DELETE`.
 const PARAMS: &[&str] = &["prefix", "prefix64", "if_version", "timeout"];
 
 pub(super) fn operations() -> [openapi::Operation; 3] {
     const ROUTES: &str = "/v1/routes";
-    let route = fields().key_names("prefix").has("segments?", number());
-    let route = route.has("rule", word("segments directory key tag"));
-    let rules = fields()
-        .numbers("version")
-        .list("routes", route.named("Route"));
-    let rules = rules.named("Routes");
     let codes = &[
         Code::KeyEmpty,
         Code::KeyTooLong,
@@ -42,14 +35,11 @@ pub(super) fn operations() -> [openapi::Operation; 3] {
     let list = "Lists the routing rules";
     let set = "Sets the routing rule for a prefix";
     [
-        openapi::get("list_routes", ROUTES, list)
-            .shows(routes)
-            .gives(200, rules.clone()),
+        openapi::get("list_routes", ROUTES, list).shows(routes),
         openapi::put("set_route", ROUTES, set)
             .handler(self::set)
             .query(PARAMS)
-            .takes::<Wanted>()
-            .gives(200, rules.clone())
+            .takes::<RouteSet>()
             .fails(codes),
         openapi::delete(
             "remove_route",
@@ -58,61 +48,38 @@ pub(super) fn operations() -> [openapi::Operation; 3] {
         )
         .handler(remove)
         .query(PARAMS)
-        .gives(200, rules)
         .fails(codes),
     ]
 }
 
-/// The routing rule to set.
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "RouteSet")]
-struct Wanted {
-    rule: Word,
-    segments: Option<u32>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, serde::Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "lowercase")]
-#[schemars(inline)]
-enum Word {
-    Segments,
-    Directory,
-    Key,
-    Tag,
-}
-
-impl Wanted {
-    fn rule(&self) -> Result<Rule, Problem> {
-        match (self.rule, self.segments) {
-            (Word::Segments, Some(segments)) => Ok(Rule::Segments(segments)),
-            (Word::Directory, None) => Ok(Rule::Directory),
-            (Word::Key, None) => Ok(Rule::WholeKey),
-            (Word::Tag, None) => Ok(Rule::Tag),
-            (Word::Segments, None) | (_, Some(_)) => {
-                let why = "the `segments` field is required for the rule `segments` and not allowed for other rules";
-                Err(Problem::new(Code::InvalidRequest, why))
-            }
-        }
+fn requested(wanted: &RouteSet) -> Result<Rule, Problem> {
+    match (wanted.rule, wanted.segments) {
+        (RequestedRule::Segments, Some(segments)) => Ok(Rule::Segments(segments)),
+        (RequestedRule::Directory, None) => Ok(Rule::Directory),
+        (RequestedRule::Key, None) => Ok(Rule::WholeKey),
+        (RequestedRule::Tag, None) => Ok(Rule::Tag),
+        (RequestedRule::Segments, None) | (_, Some(_)) => Err(invalid(
+            "the `segments` field is required for the rule `segments` and not allowed for other rules",
+        )),
     }
 }
 
-async fn routes(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn routes(call: HttpCall<'_>) -> Result<Reply<Routes>, Problem> {
     let map = call.views.system.map().ok_or_else(seen::no_map)?;
     Ok(described(map.rules(), &KeyNames::of(call.frontend)))
 }
 
-async fn set(call: HttpCall<'_>) -> Result<Value, Problem> {
-    let wanted: Wanted = body::parse(&call.payload.read().await?)?;
-    change(call, Some(wanted.rule()?)).await
+async fn set(call: HttpCall<'_>) -> Result<Reply<Routes>, Problem> {
+    let wanted: RouteSet = body::parse(&call.payload.read().await?)?;
+    change(call, Some(requested(&wanted)?)).await
 }
 
-async fn remove(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn remove(call: HttpCall<'_>) -> Result<Reply<Routes>, Problem> {
     change(call, None).await
 }
 
 /// Sets or removes a rule, and responds once the change is in effect.
-async fn change(call: HttpCall<'_>, rule: Option<Rule>) -> Result<Value, Problem> {
+async fn change(call: HttpCall<'_>, rule: Option<Rule>) -> Result<Reply<Routes>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let prefix = key::named(call.params, "prefix", "prefix64")?;
     let version = call.params.number("if_version", 0..=usize::MAX >> 1)?;
@@ -157,31 +124,25 @@ fn was_applied(
     Ok(is_wanted)
 }
 
-/// Refuses a new rule that separates a subtree from an existing ZooKeeper tree. `alone` holds only that rule. The
-/// placement group has no such check, because a restore and a standby must be able to copy any stored rule.
+/// Refuses a new rule that divides a ZooKeeper tree. `alone` holds only that rule.
 async fn check_tree(
     frontend: &Frontend,
     wanted: &RuleEntry,
     alone: &Rules,
     deadline: Instant,
 ) -> Result<(), Problem> {
-    let prefix = wanted.prefix.as_slice();
-    let Some(root) = znode::root_of(prefix).filter(|root| root.len() < prefix.len()) else {
-        return Ok(());
-    };
-    let map = frontend.map().ok_or_else(seen::no_map)?;
-    let rules = map.rules();
-    if rules.entries().contains(wanted) || alone.routing_key(prefix) == rules.routing_key(root) {
-        return Ok(());
+    let (system, map) = (
+        frontend.as_system(),
+        frontend.map().ok_or_else(seen::no_map)?,
+    );
+    let divides = system.divides_znode_tree(map.rules(), wanted, alone, deadline);
+    match divides.await? {
+        true => Err(invalid(
+            "the rule would divide a ZooKeeper tree, whose znodes must share a vnode; use separate trees \
+             (`zookeeper.tree`) to spread the load",
+        )),
+        false => Ok(()),
     }
-    let system = frontend.as_system();
-    let top = system.get(znode::key(root, b"/"), true, Revision(0), deadline);
-    if Box::pin(top).await?.record.is_none() {
-        return Ok(());
-    }
-    let why = "the rule would divide a ZooKeeper tree, whose znodes must share a vnode; use separate trees \
-               (`zookeeper.tree`) to spread the load";
-    Err(Problem::new(Code::InvalidRequest, why))
 }
 
 /// Waits for a cluster map whose rules are at `version` or later.
@@ -224,23 +185,24 @@ fn refused(map: &ClusterMap, names: &KeyNames) -> Problem {
     }
 }
 
-fn described(rules: &Rules, names: &KeyNames) -> Value {
+fn described(rules: &Rules, names: &KeyNames) -> Reply<Routes> {
     let routes = rules.entries().iter().map(|entry| {
-        let (word, segments) = match entry.rule {
-            Rule::Segments(segments) => ("segments", Some(segments)),
-            Rule::Directory => ("directory", None),
-            Rule::WholeKey => ("key", None),
-            Rule::Tag => ("tag", None),
+        let (rule, segments) = match entry.rule {
+            Rule::Segments(segments) => (RouteRule::Segments, Some(segments)),
+            Rule::Directory => (RouteRule::Directory, None),
+            Rule::WholeKey => (RouteRule::Key, None),
+            Rule::Tag => (RouteRule::Tag, None),
         };
-        let mut route = json!({});
-        names.write(&mut route, "prefix", &entry.prefix);
-        route["rule"] = word.into();
-        if let Some(segments) = segments {
-            route["segments"] = segments.into();
+        Route {
+            prefix: names.prefix(&entry.prefix),
+            rule,
+            segments,
         }
-        route
     });
-    json!({ "version": rules.version(), "routes": routes.collect::<Vec<Value>>() })
+    Reply::ok(&Routes {
+        routes: routes.collect(),
+        version: rules.version(),
+    })
 }
 
 #[cfg(test)]

@@ -3,164 +3,116 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use caucus_access::SplitPointsError;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::set_split::Action;
 use caucus_api::placement::{SetSplit, TargetRange};
+use caucus_http_types::ring::{
+    self as shown, Home, HomeRangeEnd, HomeRangeStart, RangeMove, ReportedEnd, ReportedStart,
+    SplitAction, SplitChange, SplitChanged, Splits,
+};
 use caucus_ring::{ClusterMap, Epoch, GroupId, SplitDirectory, SplitMode, SplitRange, Vnode};
 use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::change::{REFUSALS, done};
-use super::{KeyNames, seen, split_points};
+use super::{KeyNames, seen};
 use crate::call::{HttpCall, TIMEOUT};
-use crate::openapi::{self, fields, word};
-use crate::problem::{Problem, invalid};
-use crate::reply::{self, Answer};
-use crate::{body, key};
+use crate::problem::{Code, Problem, invalid};
+use crate::reply::Reply;
+use crate::{body, key, openapi};
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct SplitChange {
-    action: SplitAction,
-    /// The directory: a routing key that ends with `/`. `enable_auto` and `disable_auto` take none.
-    prefix: Option<String>,
-    /// The directory in base64, instead of `prefix`.
-    prefix64: Option<String>,
-    /// For `split`: the first keys of additional ranges. Without any, the directory is spread evenly over all groups.
-    at: Option<Vec<String>>,
-    /// Like `at`, in base64.
-    at64: Option<Vec<String>>,
-    /// The group for the ranges of `at`. By default, the placement leader chooses a group for each range.
-    #[schemars(range(min = 1))]
-    to: Option<u32>,
-}
-
-#[derive(Clone, Copy, serde::Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "snake_case")]
-#[schemars(inline)]
-enum SplitAction {
-    Split,
-    Merge,
-    Pin,
-    Release,
-    EnableAuto,
-    DisableAuto,
-}
-
-impl SplitChange {
-    /// Validates the combination of fields. A split without points becomes a `Replace` whose points are still missing.
-    fn request(self) -> Result<SetSplit, Problem> {
-        let mut points: Vec<Bytes> = self.at.into_iter().flatten().map(Bytes::from).collect();
-        for encoded in self.at64.iter().flatten() {
-            points.push(key::base64(encoded.as_bytes())?);
-        }
-        let action = match self.action {
-            SplitAction::Split if points.is_empty() => Action::Replace,
-            SplitAction::Split => Action::Add,
-            SplitAction::Merge => Action::Merge,
-            SplitAction::Pin => Action::Pin,
-            SplitAction::Release => Action::Release,
-            SplitAction::EnableAuto => Action::EnableAuto,
-            SplitAction::DisableAuto => Action::DisableAuto,
-        };
-        if action != Action::Add && (self.to.is_some() || !points.is_empty()) {
-            return Err(invalid("only `split` takes `at`, and `to` requires `at`"));
-        }
-        if self.to == Some(0) {
-            return Err(invalid("data group ids start at 1"));
-        }
-        let is_global = matches!(action, Action::EnableAuto | Action::DisableAuto);
-        let prefix = match (is_global, self.prefix, self.prefix64) {
-            (true, None, None) => Bytes::new(),
-            (true, _, _) => return Err(invalid("`enable_auto` and `disable_auto` take no prefix")),
-            (false, Some(prefix), None) => Bytes::from(prefix),
-            (false, None, Some(encoded)) => key::base64(encoded.as_bytes())?,
-            (false, _, _) => return Err(invalid("specify exactly one of `prefix` and `prefix64`")),
-        };
-        Ok(SetSplit {
-            action: action.into(),
-            prefix,
-            points,
-            to: self.to.unwrap_or(0),
-        })
+/// Validates the combination of fields. A split without points becomes a `Replace` whose points are still missing.
+fn requested(change: SplitChange) -> Result<SetSplit, Problem> {
+    let mut points: Vec<Bytes> = change.at.into_iter().flatten().map(Bytes::from).collect();
+    for encoded in change.at64.iter().flatten() {
+        points.push(key::base64(encoded.as_bytes())?);
     }
+    let action = match change.action {
+        SplitAction::Split if points.is_empty() => Action::Replace,
+        SplitAction::Split => Action::Add,
+        SplitAction::Merge => Action::Merge,
+        SplitAction::Pin => Action::Pin,
+        SplitAction::Release => Action::Release,
+        SplitAction::EnableAuto => Action::EnableAuto,
+        SplitAction::DisableAuto => Action::DisableAuto,
+    };
+    if action != Action::Add && (change.to.is_some() || !points.is_empty()) {
+        return Err(invalid("only `split` takes `at`, and `to` requires `at`"));
+    }
+    if change.to == Some(0) {
+        return Err(invalid("data group ids start at 1"));
+    }
+    let is_global = matches!(action, Action::EnableAuto | Action::DisableAuto);
+    let prefix = match (is_global, change.prefix, change.prefix64) {
+        (true, None, None) => Bytes::new(),
+        (true, _, _) => return Err(invalid("`enable_auto` and `disable_auto` take no prefix")),
+        (false, Some(prefix), None) => Bytes::from(prefix),
+        (false, None, Some(encoded)) => key::base64(encoded.as_bytes())?,
+        (false, _, _) => return Err(invalid("specify exactly one of `prefix` and `prefix64`")),
+    };
+    Ok(SetSplit {
+        action: action.into(),
+        prefix,
+        points,
+        to: change.to.unwrap_or(0),
+    })
 }
 
 pub(super) fn operations() -> [openapi::Operation; 2] {
     const SPLITS: &str = "/v1/splits";
-    let listed = fields().booleans("auto").numbers("epoch");
-    let listed = listed.list("directories", directory_schema());
-    let changed = fields().numbers("level epoch");
-    let changed = changed
-        .list("target?", range_schema())
-        .named("SplitChanged");
     let list = "Lists the split and pinned directories";
     let change = "Splits, merges or pins a directory";
     let more = "Status 202 means that keys are moving to the ranges of `target`. The change has ended when \
                 `GET /v1/splits` has at least the returned `epoch` and no longer shows the directory as `changing`. \
                 A split without `at` scans the directory's keys, and may need a longer `timeout`.";
     [
-        openapi::get("list_splits", SPLITS, list)
-            .shows(splits)
-            .gives(200, listed.named("Splits")),
+        openapi::get("list_splits", SPLITS, list).shows(splits),
         openapi::post("change_split", SPLITS, change)
             .handler(self::change)
             .more(more)
             .query(TIMEOUT)
             .takes::<SplitChange>()
             .example(json!({ "action": "merge", "prefix": "/jobs/" }))
-            .gives(200, changed.clone())
-            .gives(202, changed)
+            .returns::<SplitChanged>(202)
             .fails(REFUSALS),
     ]
 }
 
-/// Returns the schema of an item of [`directories`].
-pub(super) fn directory_schema() -> Value {
-    fields()
-        .key_names("prefix")
-        .numbers("vnode")
-        .has("mode", word(MODES))
-        .booleans("changing")
-        .list("ranges target?", range_schema())
-        .named("SplitDirectory")
-}
-
-fn range_schema() -> Value {
-    let range = fields().key_names("start").numbers("group");
-    range.named("SplitRange")
-}
-
-/// Returns the schema of an item of [`range_moves`].
-pub(super) fn range_move_schema() -> Value {
-    let keys = fields().key_names("prefix start end");
-    keys.numbers("from to").named("RangeMove")
-}
-
-async fn splits(call: HttpCall<'_>) -> Result<Value, Problem> {
+async fn splits(call: HttpCall<'_>) -> Result<Reply<Splits>, Problem> {
     let map = call.views.system.map().ok_or_else(seen::no_map)?;
-    Ok(json!({
-        "auto": map.splits().is_auto,
-        "epoch": map.epoch().0,
-        "directories": directories(&map, &KeyNames::of(call.frontend)),
+    Ok(Reply::ok(&Splits {
+        auto: map.splits().is_auto,
+        directories: directories(&map, &KeyNames::of(call.frontend)),
+        epoch: map.epoch().0,
     }))
 }
 
-async fn change(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn change(call: HttpCall<'_>) -> Result<Reply<SplitChanged>, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let body = call.payload.read().await?;
-    let mut request = body::parse::<SplitChange>(&body)?.request()?;
+    let mut request = requested(body::parse(&body)?)?;
     let prefix = request.prefix.clone();
     let is_split = matches!(request.action(), Action::Add | Action::Replace);
     if request.action() == Action::Replace {
-        request.points = split_points::choose(frontend, &prefix, deadline).await?;
+        // The dispatcher has checked the `rebalance` privilege, so the scan needs no read permission on the keys.
+        let (system, map) = (
+            frontend.as_system(),
+            frontend.map().ok_or_else(seen::no_map)?,
+        );
+        let chosen = system.choose_split_points(map, &prefix, deadline).await;
+        request.points = chosen.map_err(no_points)?;
     }
     let operation = Operation::SetSplit(request);
     let operated = done(frontend.operate(operation, deadline).await)?;
     // After this wait, a read through this node shows the change.
     let before = Epoch(operated.epoch.saturating_sub(1));
     let map = frontend.map_after(before, deadline).await;
-    let mut response = json!({ "level": operated.level, "epoch": operated.epoch });
+    let mut response = SplitChanged {
+        epoch: operated.epoch,
+        level: operated.level,
+        target: None,
+    };
     let changing = map.as_ref().and_then(|map| map.splits().directory(&prefix));
     let changing = changing.and_then(|directory| directory.target.clone());
     let status = match map.is_none() || changing.is_some() {
@@ -180,9 +132,23 @@ async fn change(call: HttpCall<'_>) -> Result<Answer, Problem> {
             target: None,
         };
         let layout = planned.layout(map.owner(planned.vnode));
-        response["target"] = describe_ranges(&layout, &KeyNames::of(frontend));
+        response.target = Some(describe_ranges(&layout, &KeyNames::of(frontend)));
     }
-    Ok(reply::value(status, &response))
+    Ok(Reply::ok(&response).with_status(status))
+}
+
+fn no_points(error: SplitPointsError) -> Problem {
+    let code = match error {
+        SplitPointsError::Unsupported => Code::MixedVersions,
+        SplitPointsError::InvalidDirectory(_) | SplitPointsError::TooFewKeys(_) => {
+            Code::InvalidRequest
+        }
+        SplitPointsError::TooFewGroups => Code::BadTarget,
+        SplitPointsError::Deadline(_) => Code::Deadline,
+        SplitPointsError::Compacted => Code::Busy,
+        SplitPointsError::Failed(error) => return error.into(),
+    };
+    Problem::new(code, error.to_string())
 }
 
 fn split_range(range: &TargetRange) -> SplitRange {
@@ -192,19 +158,16 @@ fn split_range(range: &TargetRange) -> SplitRange {
     }
 }
 
-/// The results of [`mode_name`].
-pub(super) const MODES: &str = "auto manual pinned";
-
-fn mode_name(mode: SplitMode) -> &'static str {
+fn describe_mode(mode: SplitMode) -> shown::SplitMode {
     match mode {
-        SplitMode::Auto => "auto",
-        SplitMode::Manual => "manual",
-        SplitMode::Pinned => "pinned",
+        SplitMode::Auto => shown::SplitMode::Auto,
+        SplitMode::Manual => shown::SplitMode::Manual,
+        SplitMode::Pinned => shown::SplitMode::Pinned,
     }
 }
 
 /// Describes the split and pinned directories, ordered by prefix.
-pub(super) fn directories(map: &ClusterMap, names: &KeyNames) -> Vec<Value> {
+pub(super) fn directories(map: &ClusterMap, names: &KeyNames) -> Vec<shown::SplitDirectory> {
     let mut all: Vec<&SplitDirectory> = map.splits().directories.iter().collect();
     all.sort_by_key(|directory| &directory.prefix);
     let describe =
@@ -212,44 +175,56 @@ pub(super) fn directories(map: &ClusterMap, names: &KeyNames) -> Vec<Value> {
     all.into_iter().map(describe).collect()
 }
 
-fn describe_directory(directory: &SplitDirectory, owner: GroupId, names: &KeyNames) -> Value {
-    let mut described = json!({
-        "vnode": directory.vnode.0,
-        "mode": mode_name(directory.mode),
-        "changing": directory.target.is_some(),
-        "ranges": describe_ranges(&directory.layout(owner), names),
-    });
-    names.write(&mut described, "prefix", &directory.prefix);
-    if let Some(target) = &directory.target {
+fn describe_directory(
+    directory: &SplitDirectory,
+    owner: GroupId,
+    names: &KeyNames,
+) -> shown::SplitDirectory {
+    let target = directory.target.clone().map(|ranges| {
         let planned = SplitDirectory {
-            ranges: target.clone(),
+            ranges,
             ..directory.clone()
         };
-        described["target"] = describe_ranges(&planned.layout(owner), names);
+        describe_ranges(&planned.layout(owner), names)
+    });
+    shown::SplitDirectory {
+        changing: target.is_some(),
+        mode: describe_mode(directory.mode),
+        prefix: names.prefix(&directory.prefix),
+        ranges: describe_ranges(&directory.layout(owner), names),
+        target: target.unwrap_or_default(),
+        vnode: directory.vnode.0.into(),
     }
-    described
 }
 
-fn describe_ranges(ranges: &[SplitRange], names: &KeyNames) -> Value {
-    let described = ranges.iter().map(|range| {
-        let mut described = json!({ "group": range.group.0 });
-        names.write(&mut described, "start", &range.start);
-        described
+fn describe_ranges(ranges: &[SplitRange], names: &KeyNames) -> Vec<shown::SplitRange> {
+    let described = ranges.iter().map(|range| shown::SplitRange {
+        group: range.group.0,
+        start: describe_start(&range.start, names),
     });
     described.collect()
 }
 
+fn describe_start(start: &[u8], names: &KeyNames) -> ReportedStart {
+    names
+        .visible(start)
+        .map_or_else(ReportedStart::hidden, ReportedStart::of)
+}
+
 /// Describes the key ranges that have not reached their target group, including those that are being copied.
-pub(super) fn range_moves(map: &ClusterMap, names: &KeyNames) -> Vec<Value> {
+pub(super) fn range_moves(map: &ClusterMap, names: &KeyNames) -> Vec<RangeMove> {
     let mut moves = Vec::new();
     for directory in &map.splits().directories {
         for ((from, to), keys) in directory.remaining_moves(map.owner(directory.vnode)) {
             for (start, end) in keys.ranges(directory.vnode) {
-                let mut described = json!({ "from": from.0, "to": to.0 });
-                names.write(&mut described, "prefix", &directory.prefix);
-                names.write(&mut described, "start", start);
-                write_end(&mut described, "end", end, directory, names);
-                moves.push(described);
+                moves.push(RangeMove {
+                    end: visible_end(end, directory, names)
+                        .map_or_else(ReportedEnd::hidden, ReportedEnd::of),
+                    from: from.0,
+                    prefix: names.prefix(&directory.prefix),
+                    start: describe_start(start, names),
+                    to: to.0,
+                });
             }
         }
     }
@@ -268,7 +243,7 @@ pub(super) fn directory_of<'a>(
 
 /// Adds a key's range to the description of its location, if its directory is split or pinned.
 pub(super) fn add_range(
-    described: &mut Value,
+    home: &mut Home,
     map: &ClusterMap,
     vnode: Vnode,
     key: &[u8],
@@ -282,22 +257,23 @@ pub(super) fn add_range(
     let next = ranges.partition_point(|range| &range.start[..] <= key);
     let end = ranges.get(next).map(|range| range.start.clone());
     let end = end.unwrap_or_else(|| directory.end());
-    described["split_mode"] = mode_name(directory.mode).into();
-    names.write(described, "range_start", &ranges[next - 1].start);
-    write_end(described, "range_end", &end, directory, names);
+    let start = names.visible(&ranges[next - 1].start);
+    let end = visible_end(&end, directory, names);
+    home.range_start = start.map_or_else(HomeRangeStart::hidden, HomeRangeStart::of);
+    home.range_end = end.map_or_else(HomeRangeEnd::hidden, HomeRangeEnd::of);
+    home.split_mode = Some(describe_mode(directory.mode));
 }
 
-/// Writes the end of a range. The end of the last range lies outside the directory, and follows from its prefix.
-fn write_end(
-    row: &mut Value,
-    field: &str,
-    end: &[u8],
+/// Returns the end of a range if the caller may see it. The end of the last range lies outside the directory, and
+/// reveals no more than its prefix.
+fn visible_end<'k>(
+    end: &'k [u8],
     directory: &SplitDirectory,
     names: &KeyNames,
-) {
+) -> Option<&'k [u8]> {
     match end == directory.end() {
-        true => names.write_derived(row, field, end, &directory.prefix),
-        false => names.write(row, field, end),
+        true => names.is_visible(&directory.prefix).then_some(end),
+        false => names.visible(end),
     }
 }
 
@@ -312,11 +288,10 @@ pub(super) fn groups_of(map: &ClusterMap, vnode: Vnode) -> BTreeSet<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::problem::Code;
 
     fn request(json: &str) -> Result<SetSplit, Code> {
         let change = body::parse::<SplitChange>(json.as_bytes());
-        let request = change.and_then(SplitChange::request);
+        let request = change.and_then(requested);
         request.map_err(|problem| problem.code)
     }
 
@@ -362,8 +337,13 @@ mod tests {
             "ranges": [{"start": "/a/", "group": 1}, {"start64": "L2Ev/w==", "group": 2}],
             "target": [{"start": "/a/", "group": 1}],
         });
-        let describe =
-            |readable| describe_directory(&merging, GroupId(1), &KeyNames::under(readable));
+        let describe = |readable| {
+            json!(describe_directory(
+                &merging,
+                GroupId(1),
+                &KeyNames::under(readable)
+            ))
+        };
         assert_eq!(describe("/a/"), expected);
         let hidden = json!({
             "prefix_hidden": true, "vnode": 7, "mode": "auto", "changing": true,

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use caucus_access::Frontend;
 use caucus_activity::MissingReason;
 use caucus_api::placement::{Load, VnodeLoad};
+use caucus_http_types::activity::{Busy, BusyDirectory, BusyKey};
 use caucus_ring::{ClusterMap, NodeId};
-use http::{HeaderValue, StatusCode};
-use serde_json::{Value, json};
+use http::HeaderValue;
 use tokio::time::Instant;
 
 use super::{KeyNames, ring, seen};
@@ -15,7 +15,7 @@ use crate::activity::ActivityQuery;
 use crate::call::HttpCall;
 use crate::params::impossible;
 use crate::problem::{Code, Problem};
-use crate::reply::{self, Answer};
+use crate::reply::Reply;
 
 /// The default number of rows.
 const ROWS: usize = 20;
@@ -24,21 +24,21 @@ pub(super) const ROWS_MAX: usize = 1000;
 const WRITE_COST: f32 = 4.0;
 
 /// The rows, and the nodes that are missing from them.
-type Ranking = (Vec<Value>, Vec<(NodeId, MissingReason)>);
+type Ranking = (Vec<Busy>, Vec<(NodeId, MissingReason)>);
 
 /// The body is a list, so a `Caucus-Warning` header names each node whose keys are missing.
-pub(super) async fn top(call: HttpCall<'_>) -> Result<Answer, Problem> {
+pub(super) async fn top(call: HttpCall<'_>) -> Result<Reply<Vec<Busy>>, Problem> {
     let rows = call.params.number("limit", 1..=ROWS_MAX)?.unwrap_or(ROWS);
     let (frontend, names) = (&call.views.system, KeyNames::of(call.frontend));
     let query = || ActivityQuery::begin(frontend, call.params);
     let (rows, missing) = match call.params.text("by")? {
         None | Some("group") => (by_load(frontend, rows, groups).await?, Vec::new()),
         Some("vnode") => (by_load(frontend, rows, vnodes).await?, Vec::new()),
-        Some("directory") => directories(&query().await?, rows, &names).await?,
-        Some("key") => keys(&query().await?, rows, &names).await?,
+        Some("directory") => directories(&query().await?, rows, &names).await,
+        Some("key") => keys(&query().await?, rows, &names).await,
         Some(_) => return Err(impossible("by", "`group`, `vnode`, `directory` or `key`")),
     };
-    let mut answer = reply::value(StatusCode::OK, &rows.into());
+    let mut answer = Reply::ok(&rows);
     for (NodeId(node), _) in missing {
         let warning = format!("node {node} did not report its keys, so the ranking omits them");
         let warning = HeaderValue::try_from(warning).expect("the text is ASCII");
@@ -51,8 +51,8 @@ pub(super) async fn top(call: HttpCall<'_>) -> Result<Answer, Problem> {
 async fn by_load(
     frontend: &Frontend,
     rows: usize,
-    rank: fn(&ClusterMap, &Load, usize) -> Vec<Value>,
-) -> Result<Vec<Value>, Problem> {
+    rank: fn(&ClusterMap, &Load, usize) -> Vec<Busy>,
+) -> Result<Vec<Busy>, Problem> {
     let map = frontend.map().ok_or_else(seen::no_map)?;
     let load = frontend.load(Instant::now() + seen::REPORT_TIMEOUT).await;
     let why = "the placement leader is not responding or runs an older release";
@@ -61,7 +61,7 @@ async fn by_load(
 }
 
 /// Ranks groups by load, busiest first.
-fn groups(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
+fn groups(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Busy> {
     let all = map.groups().iter();
     let mut groups: BTreeMap<u32, VnodeLoad> = all
         .map(|group| (group.id.0, VnodeLoad::default()))
@@ -73,69 +73,64 @@ fn groups(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
     }
     let mut groups: Vec<(u32, VnodeLoad)> = groups.into_iter().collect();
     groups.sort_by(|(_, one), (_, other)| cost(other).total_cmp(&cost(one)));
-    let rows = groups.iter().take(rows).map(|(group, reported)| {
-        json!({
-            "group": group,
-            "reads_per_s": rounded(reported.reads),
-            "writes_per_s": rounded(reported.writes),
-            "bytes": reported.bytes,
-        })
-    });
-    rows.collect()
+    let rows = groups.iter().take(rows);
+    rows.map(|(group, sum)| load_row(*group, sum)).collect()
+}
+
+fn load_row(group: u32, load: &VnodeLoad) -> Busy {
+    Busy {
+        bytes: Some(load.bytes),
+        group: Some(group),
+        reads_per_s: Some(rounded(load.reads)),
+        writes_per_s: Some(rounded(load.writes)),
+        ..Busy::default()
+    }
 }
 
 /// Ranks vnodes. A split vnode has one row for each of its groups.
-fn vnodes(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Value> {
+fn vnodes(map: &ClusterMap, load: &Load, rows: usize) -> Vec<Busy> {
     let mut parts: Vec<_> = ring::load_by_group(map, load).collect();
     parts.sort_by(|(_, _, one), (_, _, other)| cost(other).total_cmp(&cost(one)));
     let busiest = parts.into_iter().take(rows);
-    let rows = busiest.map(|(vnode, group, part)| ring::vnode_row(map, vnode, group, Some(part)));
+    let rows = busiest.map(|(vnode, group, part)| Busy {
+        arc_share: Some(ring::arc(map, vnode)),
+        vnode: Some(vnode.0.into()),
+        ..load_row(group, &part)
+    });
     rows.collect()
 }
 
 /// Ranks directories, counting only the busiest keys.
-async fn directories(
-    query: &ActivityQuery<'_>,
-    rows: usize,
-    names: &KeyNames,
-) -> Result<Ranking, Problem> {
-    let (keys, missing) = query.hot_keys(usize::MAX).await?;
-    let mut directories = BTreeMap::<&[u8], f32>::new();
-    for (_, reported) in &keys {
-        let end = reported.key.iter().rposition(|byte| *byte == b'/');
-        let directory = &reported.key[..end.map_or(0, |end| end + 1)];
-        *directories.entry(directory).or_default() += reported.requests;
-    }
-    let mut directories: Vec<(&[u8], f32)> = directories.into_iter().collect();
-    directories.sort_by(|(_, one), (_, other)| other.total_cmp(one));
-    let rows = directories
-        .into_iter()
-        .take(rows)
-        .map(|(directory, requests)| {
-            let mut row = json!({ "requests_per_s": rounded(requests) });
-            names.write(&mut row, "directory", directory);
-            row
-        });
-    Ok((rows.collect(), missing))
+async fn directories(query: &ActivityQuery<'_>, rows: usize, names: &KeyNames) -> Ranking {
+    let keys = query
+        .activity
+        .hot_keys(&query.all_nodes(), usize::MAX)
+        .await;
+    let busiest = keys.directories().into_iter().take(rows);
+    let rows = busiest.map(|(directory, requests)| Busy {
+        directory: match names.is_visible(directory) {
+            true => BusyDirectory::of(directory),
+            false => BusyDirectory::hidden(),
+        },
+        requests_per_s: Some(rounded(requests)),
+        ..Busy::default()
+    });
+    (rows.collect(), keys.missing)
 }
 
-async fn keys(
-    query: &ActivityQuery<'_>,
-    rows: usize,
-    names: &KeyNames,
-) -> Result<Ranking, Problem> {
-    let (keys, missing) = query.hot_keys(rows).await?;
-    let rows = keys.iter().map(|(_, reported)| {
-        let (_, group) = query.map.locate(&reported.key);
-        let mut row = json!({
-            "vnode": reported.vnode,
-            "group": group.0,
-            "requests_per_s": rounded(reported.requests),
-        });
-        names.write(&mut row, "key", &reported.key);
-        row
+async fn keys(query: &ActivityQuery<'_>, rows: usize, names: &KeyNames) -> Ranking {
+    let keys = query.activity.hot_keys(&query.all_nodes(), rows).await;
+    let rows = keys.nodes.iter().map(|(_, reported)| Busy {
+        group: Some(query.map.locate(&reported.key).1.0),
+        key: match names.is_visible(&reported.key) {
+            true => BusyKey::of(&reported.key),
+            false => BusyKey::hidden(),
+        },
+        requests_per_s: Some(rounded(reported.requests)),
+        vnode: Some(reported.vnode),
+        ..Busy::default()
     });
-    Ok((rows.collect(), missing))
+    (rows.collect(), keys.missing)
 }
 
 fn cost(reported: &VnodeLoad) -> f32 {

@@ -2,52 +2,32 @@
 
 use caucus_access::Frontend;
 use caucus_api::placement::ConsistencyCheck;
+use caucus_http_types::cluster::{self as shown, Consistency, NodeConsistency};
 use caucus_ring::GroupId;
 use caucus_router::PlacementError;
 use http::StatusCode;
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::any_group;
 use crate::call::HttpCall;
-use crate::openapi::{Operation, fields, get, or_null, word};
+use crate::openapi::{Operation, get};
 use crate::problem::{Code, Problem};
-use crate::reply::{self, Answer};
+use crate::reply::{Answer, Reply};
 
 pub(super) fn view() -> Operation {
     let summary = "Returns the last consistency check of a group";
     get("get_consistency", "/v1/groups/{group}/consistency", summary)
         .shows(consistency)
-        .gives(200, schema())
         .fails(&[Code::GroupNotFound])
-}
-
-/// Returns the schema of both responses.
-pub(super) fn schema() -> Value {
-    let check = fields()
-        .has(
-            "result",
-            word("consistent quarantined mismatch incomplete unreconciled"),
-        )
-        .numbers("index time_ms")
-        .texts("detail");
-    let last = or_null(check.named("ConsistencyCheck"));
-    let node = fields().numbers("node").has("last", last.clone());
-    fields()
-        .numbers("group")
-        .booleans("running")
-        .has("last", last)
-        .list("nodes?", node)
-        .named("Consistency")
 }
 
 /// Responds as soon as the group's leader has accepted the check.
 pub(super) async fn start(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
-    let body = describe(call.frontend, named, true, call.deadline).await?;
-    Ok(reply::value(StatusCode::ACCEPTED, &body))
+    let reply = describe(call.frontend, named, true, call.deadline).await?;
+    Ok(reply.with_status(StatusCode::ACCEPTED).into())
 }
 
-async fn consistency(call: HttpCall<'_>, named: &str) -> Result<Value, Problem> {
+async fn consistency(call: HttpCall<'_>, named: &str) -> Result<Reply<Consistency>, Problem> {
     describe(&call.views.system, named, false, call.deadline).await
 }
 
@@ -56,7 +36,7 @@ async fn describe(
     named: &str,
     start: bool,
     deadline: Instant,
-) -> Result<Value, Problem> {
+) -> Result<Reply<Consistency>, Problem> {
     let group = any_group(frontend, named)?;
     let nodes = frontend.consistency(GroupId(group), start, deadline).await;
     let nodes = nodes.map_err(|error| match error {
@@ -67,24 +47,25 @@ async fn describe(
     })?;
     let checks = nodes.iter().filter_map(|(_, state)| state.last.as_ref());
     let latest = checks.max_by_key(|check| (check.index, check.time_ms));
-    let rows = nodes
-        .iter()
-        .map(|(node, state)| json!({ "node": node.0, "last": state.last.as_ref().map(last) }));
-    Ok(json!({
-        "group": group,
-        "running": nodes.iter().any(|(_, state)| state.is_checking),
-        "last": latest.map(last),
-        "nodes": Vec::from_iter(rows),
+    let rows = nodes.iter().map(|(node, state)| NodeConsistency {
+        last: state.last.as_ref().map(last),
+        node: node.0,
+    });
+    Ok(Reply::ok(&Consistency {
+        group,
+        last: latest.map(last),
+        nodes: Some(rows.collect()),
+        running: nodes.iter().any(|(_, state)| state.is_checking),
     }))
 }
 
-fn last(check: &ConsistencyCheck) -> Value {
-    json!({
-        "result": check.result(),
-        "index": check.index,
-        "time_ms": check.time_ms,
-        "detail": check.detail,
-    })
+fn last(check: &ConsistencyCheck) -> shown::ConsistencyCheck {
+    shown::ConsistencyCheck {
+        detail: check.detail.clone(),
+        index: check.index,
+        result: check.result().as_str().into(),
+        time_ms: check.time_ms,
+    }
 }
 
 #[cfg(test)]
@@ -102,7 +83,7 @@ mod tests {
                 is_partial: !is_unreconciled,
                 ..ConsistencyCheck::default()
             };
-            assert_eq!(last(&check)["result"], result);
+            assert_eq!(last(&check).result.as_str(), result);
         }
     }
 }

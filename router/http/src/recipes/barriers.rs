@@ -1,53 +1,24 @@
 //! The HTTP API of single and double barriers.
 
 use bytes::Bytes;
+use caucus_http_types::barriers::{
+    Barrier, BarrierEnter, BarrierEntered, BarrierLeave, BarrierLeft, BarrierOpen, BarrierWait,
+};
 use caucus_recipes::barriers::{self, PARTIES_MAX};
 use tokio::time::Instant;
 
 use crate::call::{HttpCall, TIMEOUT, WAIT_S_MAX, check_count, wait};
-use crate::lease::{show, ttl};
-use crate::openapi::{self, Operation, fields};
+use crate::lease::ttl;
+use crate::openapi::{self, Operation};
 use crate::problem::{Code, Problem};
-use crate::reply::{self, Answer};
+use crate::recipes::locks::holder;
+use crate::reply::{self, Answer, Reply};
 
 /// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 30;
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "BarrierWait")]
-struct WaitBody {
-    /// The maximum wait in seconds. Defaults to one hour.
-    #[serde(default)]
-    wait: Option<f64>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "BarrierEnter")]
-struct EnterBody {
-    /// The number of parties that must enter before the barrier opens.
-    parties: usize,
-    /// The TTL of the party's lease in seconds.
-    #[serde(default)]
-    ttl: Option<i64>,
-    #[serde(default)]
-    wait: Option<f64>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "BarrierLeave")]
-struct LeaveBody {
-    key: String,
-    token: u64,
-    #[serde(default)]
-    wait: Option<f64>,
-}
-
 pub(crate) fn operations() -> Vec<Operation> {
     const BARRIER: &str = "/v1/barriers/{barrier}";
-    let status = fields().booleans("closed ready").numbers("parties");
-    let entered = fields().key().texts("lease").numbers("token ttl");
     let (wait, enter) = (
         "/v1/barriers/{barrier}/wait",
         "/v1/barriers/{barrier}/enter",
@@ -56,8 +27,7 @@ pub(crate) fn operations() -> Vec<Operation> {
     let late = &[Code::NotAcquired];
     let operations = [
         openapi::get("get_barrier", BARRIER, "Returns the status of a barrier")
-            .handler(self::status)
-            .gives(200, status),
+            .handler(self::status),
         openapi::put("close_barrier", BARRIER, "Closes a barrier")
             .handler(close)
             .named()
@@ -70,8 +40,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             .read_only()
             .handler(pass)
             .long()
-            .takes::<WaitBody>()
-            .gives(200, fields().booleans("open"))
+            .takes::<BarrierWait>()
             .fails(late),
         openapi::post(
             "enter_barrier",
@@ -80,10 +49,9 @@ pub(crate) fn operations() -> Vec<Operation> {
         )
         .handler(self::enter)
         .long()
-        .takes::<EnterBody>()
+        .takes::<BarrierEnter>()
         .example(serde_json::json!({ "parties": 1, "ttl": 60 }))
         .named()
-        .gives(200, entered)
         .fails(late)
         .fails(&[Code::Begun, Code::SessionExpired]),
         openapi::post(
@@ -93,8 +61,7 @@ pub(crate) fn operations() -> Vec<Operation> {
         )
         .preconditions(openapi::PreconditionUse::Existing)
         .handler(self::leave)
-        .takes::<LeaveBody>()
-        .gives(200, fields().booleans("left"))
+        .takes::<BarrierLeave>()
         .fails(late)
         .fails(&[Code::NotHeld]),
     ];
@@ -107,13 +74,14 @@ fn until(wait_s: Option<f64>) -> Result<Instant, Problem> {
     Ok(Instant::now() + wait(wait_s.unwrap_or(WAIT_S_MAX))?)
 }
 
-async fn status(call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+async fn status(call: HttpCall<'_>, barrier: &str) -> Result<Reply<Barrier>, Problem> {
     let (status, revision) = barriers::show(call.frontend, barrier, call.deadline).await?;
-    Ok(reply::object_at(revision, |object| {
-        object.boolean("closed", status.closed);
-        object.boolean("ready", status.ready);
-        object.number("parties", status.parties as u64);
-    }))
+    let status = Barrier {
+        closed: status.closed,
+        ready: status.ready,
+        parties: status.parties,
+    };
+    Ok(Reply::at(revision, &status))
 }
 
 async fn close(call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
@@ -128,15 +96,15 @@ async fn open(call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
     Ok(reply::done_at(revision))
 }
 
-async fn pass(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
-    let (requested, _) = call.json::<WaitBody>().await?;
+async fn pass(mut call: HttpCall<'_>, barrier: &str) -> Result<Reply<BarrierOpen>, Problem> {
+    let (requested, _) = call.json::<BarrierWait>().await?;
     let until = until(requested.wait)?;
     let revision = barriers::wait(call.frontend, barrier, until, call.deadline).await?;
-    Ok(reply::true_at("open", revision))
+    Ok(Reply::at(revision, &BarrierOpen { open: true }))
 }
 
-async fn enter(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
-    let (requested, body) = call.json::<EnterBody>().await?;
+async fn enter(mut call: HttpCall<'_>, barrier: &str) -> Result<Reply<BarrierEntered>, Problem> {
+    let (requested, body) = call.json::<BarrierEnter>().await?;
     let name = call.idempotency_key(&body)?;
     check_count("parties", requested.parties, PARTIES_MAX)?;
     let party = (
@@ -146,19 +114,18 @@ async fn enter(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem>
     let until = until(requested.wait)?;
     let entered =
         barriers::enter(call.frontend, barrier, party, name, until, call.deadline).await?;
-    Ok(reply::object_at(entered.revision, |object| {
-        object.bytes("key", "key64", &entered.key);
-        object.number("token", entered.token);
-        object.text("lease", &show(entered.lease));
-        object.number("ttl", party.1);
-    }))
+    let shown = BarrierEntered {
+        holder: holder(&entered.key, entered.token, entered.lease),
+        ttl: party.1,
+    };
+    Ok(Reply::at(entered.revision, &shown))
 }
 
-async fn leave(mut call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
-    let (requested, _) = call.json::<LeaveBody>().await?;
+async fn leave(mut call: HttpCall<'_>, barrier: &str) -> Result<Reply<BarrierLeft>, Problem> {
+    let (requested, _) = call.json::<BarrierLeave>().await?;
     let until = until(requested.wait)?;
     let key = Bytes::from(requested.key);
     let party = (&key, requested.token);
     let revision = barriers::leave(call.frontend, barrier, party, until, call.deadline).await?;
-    Ok(reply::true_at("left", revision))
+    Ok(Reply::at(revision, &BarrierLeft { left: true }))
 }

@@ -2,51 +2,27 @@
 
 use bytes::Bytes;
 use caucus_api::shard::Put;
-use caucus_recipes::elections::{self, Candidacy, ElectionCandidate, Error, Observer};
+use caucus_http_types::Key;
+use caucus_http_types::elections::{
+    Campaign, Candidacy, Candidate, Elected, Election, ElectionEvent, Proclaimed, Resigned,
+};
+use caucus_http_types::names::ElectionNames;
+use caucus_recipes::elections::{self, ElectionCandidate, Error, Observer};
 use serde_json::value::RawValue;
 
 use crate::call::{HttpCall, TIMEOUT, WAIT_S_MAX, wait};
 use crate::frames::{self, Frames, MessageSource};
-use crate::json::ObjectWriter;
+use crate::json::value_fields;
 use crate::lease::{existing, show, ttl};
-use crate::openapi::{self, Operation, fields, message};
+use crate::openapi::{self, Operation};
 use crate::problem::{Code, Problem};
 use crate::recipes::listing;
-use crate::reply::{self, Answer, Streamed};
+use crate::recipes::locks::holder;
+use crate::reply::{Reply, Streamed};
 use crate::{body, media, value};
 
 /// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 10;
-
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schemars(rename = "Campaign")]
-struct CampaignBody<'a> {
-    /// The TTL of the candidate's lease in seconds. Defaults to 10.
-    ttl: Option<i64>,
-    /// The maximum wait in seconds. Defaults to one hour.
-    wait: Option<f64>,
-    /// The candidate's value, which observers see.
-    #[serde(borrow, deserialize_with = "value::given")]
-    value: Option<&'a RawValue>,
-    /// An existing lease to use instead of `ttl`.
-    lease: Option<String>,
-}
-
-/// Identifies a candidate. The response of a campaign can be passed as is.
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[schemars(rename = "Candidacy")]
-struct CandidateBody<'a> {
-    key: String,
-    token: u64,
-    #[serde(borrow, default, deserialize_with = "value::given")]
-    value: Option<&'a RawValue>,
-}
-
-fn candidate() -> openapi::ObjectSchema {
-    let candidate = fields().key().numbers("token").texts("lease");
-    candidate.value().numbers("revision")
-}
 
 pub(crate) fn operations() -> Vec<Operation> {
     const ELECTION: &str = "/v1/elections/{election}";
@@ -59,25 +35,14 @@ pub(crate) fn operations() -> Vec<Operation> {
         "/v1/elections/{election}/resign",
     );
     let proclaim = "/v1/elections/{election}/proclaim";
-    let all = fields()
-        .texts("election")
-        .list("candidates", candidate().named("Candidate"));
-    let elected = fields().key().numbers("token ttl?").texts("lease");
-    let messages = [
-        message("leader", candidate().numbers("at")),
-        message("none", fields().numbers("at?")),
-    ];
     let operations = [
-        openapi::get("get_election", ELECTION, "Lists the candidates in order")
-            .handler(candidates)
-            .gives(200, all),
+        openapi::get("get_election", ELECTION, "Lists the candidates in order").handler(candidates),
         openapi::get("get_leader", leader, "Returns the current leader")
             .handler(self::leader)
-            .gives(200, candidate().named("Candidate"))
             .fails(&[Code::NoLeader]),
         openapi::get("observe_election", observe, "Streams leader changes")
             .handler(self::observe)
-            .streams(messages),
+            .streams_of::<ElectionEvent>(),
         openapi::post(
             "campaign",
             campaign,
@@ -85,36 +50,33 @@ pub(crate) fn operations() -> Vec<Operation> {
         )
         .handler(self::campaign)
         .long()
-        .takes::<CampaignBody<'_>>()
+        .takes::<Campaign<'_>>()
         .named()
-        .gives(200, elected)
         .fails(&[Code::LeaseNotFound, Code::NotAcquired, Code::SessionExpired]),
         openapi::post("proclaim", proclaim, "Updates the leader's value")
             .preconditions(openapi::PreconditionUse::Existing)
             .handler(self::proclaim)
-            .takes::<CandidateBody<'_>>()
+            .takes::<Candidacy<'_>>()
             .named()
-            .gives(200, fields().booleans("proclaimed"))
             .fails(&[Code::NotLeading]),
         openapi::post("resign", resign, "Gives up leadership or a candidacy")
             .preconditions(openapi::PreconditionUse::Existing)
             .handler(self::resign)
-            .takes::<CandidateBody<'_>>()
+            .takes::<Candidacy<'_>>()
             .named()
-            .gives(200, fields().booleans("resigned"))
             .fails(&[Code::NotLeading]),
     ];
-    let names = listing::operation("list_elections", "/v1/elections", "election", "elections");
+    let names = listing::operation::<ElectionNames>("list_elections", "/v1/elections", "election");
     let operations = operations.into_iter().map(|it| it.query(TIMEOUT));
     operations.chain([names]).collect()
 }
 
-async fn campaign(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
+async fn campaign(call: HttpCall<'_>, election: &str) -> Result<Reply<Elected>, Problem> {
     let body = call.payload.read().await?;
-    let requested: CampaignBody<'_> = body::parse_any(&body)?;
+    let requested: Campaign<'_> = body::parse_any(&body)?;
     let lease = existing(requested.lease.as_deref(), requested.ttl)?;
     let put = put_of(requested.value, &body)?;
-    let candidacy = Candidacy {
+    let candidacy = elections::Candidacy {
         ttl_s: ttl(requested.ttl.unwrap_or(TTL_S_DEFAULT))?,
         wait: Some(wait(requested.wait.unwrap_or(WAIT_S_MAX))?),
         value: put.value,
@@ -124,14 +86,9 @@ async fn campaign(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem>
     let name = call.idempotency_key(&body)?;
     let elected =
         elections::campaign(call.frontend, election, &candidacy, name, call.deadline).await?;
-    Ok(reply::object_at(elected.revision, |object| {
-        object.bytes("key", "key64", &elected.key);
-        object.number("token", elected.token);
-        object.text("lease", &show(elected.lease));
-        if lease.is_none() {
-            object.number("ttl", candidacy.ttl_s);
-        }
-    }))
+    let holder = holder(&elected.key, elected.token, elected.lease);
+    let ttl = lease.is_none().then_some(candidacy.ttl_s);
+    Ok(Reply::at(elected.revision, &Elected { holder, ttl }))
 }
 
 /// Builds the put for a value. A string is stored as text, and any other value as verbatim JSON.
@@ -147,51 +104,59 @@ fn put_of(value: Option<&RawValue>, body: &Bytes) -> Result<Put, Problem> {
     })
 }
 
-async fn proclaim(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
+async fn proclaim(call: HttpCall<'_>, election: &str) -> Result<Reply<Proclaimed>, Problem> {
     let body = call.payload.read().await?;
-    let requested: CandidateBody<'_> = body::parse_any(&body)?;
+    let requested: Candidacy<'_> = body::parse_any(&body)?;
     let name = call.idempotency_key(&body)?;
     let put = put_of(requested.value, &body)?;
     let key = Bytes::from(requested.key);
     let candidate = (&key, requested.token);
     let proclaimed =
         elections::proclaim(call.frontend, election, candidate, put, name, call.deadline);
-    Ok(reply::true_at("proclaimed", proclaimed.await?))
+    Ok(Reply::at(
+        proclaimed.await?,
+        &Proclaimed { proclaimed: true },
+    ))
 }
 
-async fn resign(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
+async fn resign(call: HttpCall<'_>, election: &str) -> Result<Reply<Resigned>, Problem> {
     let body = call.payload.read().await?;
-    let requested: CandidateBody<'_> = body::parse_any(&body)?;
+    let requested: Candidacy<'_> = body::parse_any(&body)?;
     let name = call.idempotency_key(&body)?;
     let key = Bytes::from(requested.key);
     let candidate = (&key, requested.token);
     let resigned = elections::resign(call.frontend, election, candidate, name, call.deadline);
-    Ok(reply::true_at("resigned", resigned.await?))
+    Ok(Reply::at(resigned.await?, &Resigned { resigned: true }))
 }
 
-async fn leader(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
+async fn leader(call: HttpCall<'_>, election: &str) -> Result<Reply<Candidate>, Problem> {
     let queue = elections::queue(election);
     let (leader, revision) = elections::leader(call.frontend, &queue, call.deadline).await?;
     let leader = leader.ok_or(Error::NoLeader)?;
-    Ok(reply::object_at(revision, |object| {
-        write_candidate(object, &leader);
-    }))
+    Ok(Reply::at(revision, &shown(&leader)))
 }
 
-async fn candidates(call: HttpCall<'_>, election: &str) -> Result<Answer, Problem> {
+async fn candidates(call: HttpCall<'_>, election: &str) -> Result<Reply<Election>, Problem> {
     let (candidates, revision) = elections::show(call.frontend, election, call.deadline).await?;
-    Ok(reply::object_at(revision, |object| {
-        object.text("election", election);
-        object.objects("candidates", &candidates, write_candidate);
-    }))
+    let election = Election {
+        election: election.to_owned(),
+        candidates: candidates.iter().map(shown).collect(),
+    };
+    Ok(Reply::at(revision, &election))
 }
 
-fn write_candidate(object: &mut ObjectWriter<'_>, candidate: &ElectionCandidate) {
-    object.bytes("key", "key64", &candidate.key);
-    object.number("token", candidate.record.create_revision);
-    object.text("lease", &show(candidate.record.lease));
-    object.value(&candidate.record);
-    object.number("revision", candidate.record.mod_revision);
+fn shown(candidate: &ElectionCandidate) -> Candidate {
+    let record = &candidate.record;
+    let (value, value64, content_type) = value_fields(&record.content_type, &record.value);
+    Candidate {
+        key: Key::of(&candidate.key),
+        token: record.create_revision,
+        lease: show(record.lease),
+        value,
+        value64,
+        content_type,
+        revision: record.mod_revision,
+    }
 }
 
 async fn observe(call: HttpCall<'_>, election: &str) -> Result<Streamed, Problem> {
@@ -200,7 +165,7 @@ async fn observe(call: HttpCall<'_>, election: &str) -> Result<Streamed, Problem
     let mut frames = Frames::requested(call.parts);
     // Report immediately that there is no leader.
     if !observer.has_unreported_change() {
-        frames.message("none", None, |_| {});
+        frames.send(None, &ElectionEvent::None { at: None });
     }
     Ok(frames::respond(
         frames,
@@ -216,12 +181,15 @@ impl MessageSource for Observer {
         let (revision, leader) = Observer::next(self).await?;
         let name = if leader.is_some() { "leader" } else { "none" };
         frames.shared(self.results(), name, |frames| {
-            frames.message(name, Some(revision.0), |object| {
-                if let Some(leader) = leader {
-                    write_candidate(object, &leader);
-                }
-                object.number("at", revision.0);
-            });
+            let at = revision.0;
+            let event = match leader {
+                Some(leader) => ElectionEvent::Leader {
+                    leader: shown(&leader),
+                    at,
+                },
+                None => ElectionEvent::None { at: Some(at) },
+            };
+            frames.send(Some(at), &event);
         });
         Ok(())
     }

@@ -1,90 +1,57 @@
 //! The HTTP API of group membership.
 
+use caucus_http_types::Json;
+use caucus_http_types::members::{
+    Member, MemberChange, MemberJoin, MemberUpdate, Members, MembershipEvent,
+};
+use caucus_http_types::names::MemberGroupNames;
 use caucus_recipes::Written;
 use caucus_recipes::members::{self, GroupMember, Joining, MemberEvent, MemberWatch};
 use http::StatusCode;
 
-use crate::body::or_default;
 use crate::call::{self, HttpCall, TIMEOUT, check_length};
 use crate::frames::{self, Frames, MessageSource};
-use crate::json::ObjectWriter;
 use crate::lease::{existing, show, ttl};
 use crate::media;
-use crate::openapi::{self, Operation, fields, message};
+use crate::openapi::{self, Operation};
 use crate::problem::{Code, Problem, invalid};
 use crate::recipes::listing;
-use crate::reply::{self, Answer, Streamed};
+use crate::reply::{self, Answer, Reply, Streamed};
 
 /// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 10;
 /// The maximum size of a member's metadata.
 const METADATA_BYTES_MAX: usize = 64 << 10;
 
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schemars(rename = "MemberJoin")]
-struct JoinBody {
-    /// The member ID. If omitted, one is generated.
-    id: Option<String>,
-    /// The TTL of the member's lease in seconds. Defaults to 10.
-    ttl: Option<i64>,
-    /// Metadata that is visible to other clients.
-    #[serde(deserialize_with = "or_default")]
-    metadata: Written,
-    lease: Option<String>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "MemberChange")]
-struct ChangeBody {
-    metadata: Written,
-}
-
 const ONE_PARAMS: &[&str] = &["timeout", "joined"];
-
-/// Returns the schema of the output of [`write_member`].
-fn member() -> openapi::ObjectSchema {
-    let member = fields().texts("id lease").numbers("joined changed");
-    member.has("metadata", serde_json::json!({}))
-}
 
 pub(crate) fn operations() -> Vec<Operation> {
     const CLUSTER: &str = "/v1/members/{cluster}";
     const MEMBER: &str = "/v1/members/{cluster}/{member}";
-    let all = || fields().list("members", member().named("Member"));
-    let about = |event| message(event, member().numbers("revision"));
-    let messages = [
-        message("members", all().numbers("revision")),
-        about("joined"),
-        about("changed"),
-        about("left"),
-    ];
     let watch = "/v1/members/{cluster}/watch";
     vec![
-        listing::operation("list_member_clusters", "/v1/members", "member", "groups"),
+        listing::operation::<MemberGroupNames>("list_member_clusters", "/v1/members", "member"),
         openapi::get("list_members", CLUSTER, "Lists the members in join order")
             .handler(list)
-            .query(TIMEOUT)
-            .gives(200, all()),
+            .query(TIMEOUT),
         openapi::post("join", CLUSTER, "Joins")
             .preconditions(openapi::PreconditionUse::Absent)
             .handler(join)
             .query(TIMEOUT)
-            .takes::<JoinBody>()
+            .takes::<MemberJoin>()
             .example(serde_json::json!({ "id": "example", "ttl": 60, "metadata": { "zone": "a" } }))
             .named()
-            .gives(201, member().named("Member"))
+            .creates()
             .fails(&[Code::Exists, Code::LeaseNotFound]),
         openapi::get("watch_members", watch, "Streams membership changes")
             .handler(self::watch)
             .query(TIMEOUT)
-            .streams(messages),
+            .streams_of::<MembershipEvent>(),
         openapi::put("change_member", MEMBER, "Updates a member's metadata")
             .preconditions(openapi::PreconditionUse::Existing)
             .handler(change)
             .query(ONE_PARAMS)
-            .takes::<ChangeBody>()
+            .takes::<MemberChange>()
             .named()
             .done()
             .fails(&[Code::MemberNotFound]),
@@ -97,25 +64,29 @@ pub(crate) fn operations() -> Vec<Operation> {
     ]
 }
 
-async fn join(mut call: HttpCall<'_>, group: &str) -> Result<Answer, Problem> {
-    let (requested, body) = call.json::<JoinBody>().await?;
+async fn join(mut call: HttpCall<'_>, group: &str) -> Result<Reply<Member>, Problem> {
+    let (requested, body) = call.json::<MemberJoin>().await?;
     let lease = existing(requested.lease.as_deref(), requested.ttl)?;
     if let Some(id) = &requested.id {
         call::check_name(id)?;
     }
-    check_metadata(&requested.metadata)?;
     let joining = Joining {
         id: requested.id,
-        metadata: requested.metadata,
+        metadata: checked(&requested.metadata)?,
         ttl_s: ttl(requested.ttl.unwrap_or(TTL_S_DEFAULT))?,
         lease,
     };
     let name = call.idempotency_key(&body)?;
     let joined = members::join(call.frontend, group, &joining, name, call.deadline).await;
     let (member, revision) = joined?;
-    let mut answer = reply::object_at(revision, |object| write_member(object, &member));
-    *answer.status_mut() = StatusCode::CREATED;
-    Ok(answer)
+    Ok(Reply::at(revision, &shown(&member)).with_status(StatusCode::CREATED))
+}
+
+/// Returns the metadata to store, which is `null` if the request has none.
+fn checked(metadata: &Json) -> Result<Written, Problem> {
+    let metadata = metadata.0.as_deref().map(Written::from).unwrap_or_default();
+    check_metadata(&metadata)?;
+    Ok(metadata)
 }
 
 pub(crate) fn check_metadata(metadata: &Written) -> Result<(), Problem> {
@@ -124,11 +95,10 @@ pub(crate) fn check_metadata(metadata: &Written) -> Result<(), Problem> {
     readable.map_err(|why| invalid(format!("`metadata`: {why}")))
 }
 
-async fn list(call: HttpCall<'_>, group: &str) -> Result<Answer, Problem> {
+async fn list(call: HttpCall<'_>, group: &str) -> Result<Reply<Members>, Problem> {
     let (members, revision) = members::list(call.frontend, group, call.deadline).await?;
-    Ok(reply::object_at(revision, |object| {
-        object.objects("members", &members, write_member);
-    }))
+    let members = members.iter().map(shown).collect();
+    Ok(Reply::at(revision, &Members { members }))
 }
 
 /// Parses `joined`, which restricts a request to the member that joined at that revision.
@@ -139,36 +109,40 @@ fn joined(call: &HttpCall<'_>) -> Result<Option<u64>, Problem> {
 
 async fn change(mut call: HttpCall<'_>, group: &str, member: &str) -> Result<Answer, Problem> {
     let (frontend, joined, deadline) = (call.frontend, joined(&call)?, call.deadline);
-    let (ChangeBody { metadata }, body) = call.json().await?;
-    check_metadata(&metadata)?;
-    let name = call.idempotency_key(&body)?;
+    let (MemberChange { metadata }, body) = call.json().await?;
+    let metadata = checked(&metadata)?;
+    let name = call.idempotency_key_with_legacy(call.params, &body, &[&body])?;
     let changed = members::change(frontend, group, member, joined, &metadata, name, deadline);
     Ok(reply::done_at(changed.await?))
 }
 
 async fn leave(call: HttpCall<'_>, group: &str, member: &str) -> Result<Answer, Problem> {
-    let (joined, name) = (joined(&call)?, call.idempotency_key(b"")?);
+    let joined = joined(&call)?;
+    let name = call.idempotency_key_with_legacy(call.params, b"", &[])?;
     let left = members::leave(call.frontend, group, member, joined, name, call.deadline);
     Ok(reply::done_at(left.await?))
 }
 
-fn write_member(object: &mut ObjectWriter<'_>, member: &GroupMember) {
-    object.text("id", &member.id);
-    object.json("metadata", member.metadata.get());
-    object.text("lease", &show(member.lease));
-    object.number("joined", member.joined);
-    object.number("changed", member.changed);
+fn shown(member: &GroupMember) -> Member {
+    Member {
+        id: member.id.clone(),
+        metadata: Json::parse(member.metadata.get().as_bytes()),
+        lease: show(member.lease),
+        joined: member.joined,
+        changed: member.changed,
+    }
 }
 
 async fn watch(call: HttpCall<'_>, group: &str) -> Result<Streamed, Problem> {
     let watch = MemberWatch::open(call.frontend, group, call.deadline).await?;
     let mut frames = Frames::requested(call.parts);
     frames.shared(watch.results(), "members", |frames| {
-        let (members, revision) = (watch.members(), watch.revision().0);
-        frames.message("members", Some(revision), |object| {
-            object.objects("members", &members, write_member);
-            object.number("revision", revision);
-        });
+        let members = watch.members().iter().map(shown).collect();
+        let revision = watch.revision().0;
+        frames.send(
+            Some(revision),
+            &MembershipEvent::Members { members, revision },
+        );
     });
     Ok(frames::respond(
         frames,
@@ -184,16 +158,17 @@ impl MessageSource for MemberWatch {
         let events = MemberWatch::next(self).await?;
         let revision = self.revision().0;
         frames.shared(self.results(), "events", |frames| {
+            let update = |member: &GroupMember| MemberUpdate {
+                member: shown(member),
+                revision,
+            };
             for event in events.iter() {
-                let (name, member) = match event {
-                    MemberEvent::Joined(member) => ("joined", member),
-                    MemberEvent::Changed(member) => ("changed", member),
-                    MemberEvent::Left(member) => ("left", member),
+                let event = match event {
+                    MemberEvent::Joined(member) => MembershipEvent::Joined(update(member)),
+                    MemberEvent::Changed(member) => MembershipEvent::Changed(update(member)),
+                    MemberEvent::Left(member) => MembershipEvent::Left(update(member)),
                 };
-                frames.message(name, Some(revision), |object| {
-                    write_member(object, member);
-                    object.number("revision", revision);
-                });
+                frames.send(Some(revision), &event);
             }
         });
         Ok(())

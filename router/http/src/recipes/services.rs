@@ -1,5 +1,11 @@
 //! The HTTP API of the service registry.
 
+use caucus_http_types::Json;
+use caucus_http_types::names::ServiceNames;
+use caucus_http_types::services::{
+    self as shown, InstanceChanges, InstanceSnapshot, Instances, ServiceCheck, ServiceHeartbeat,
+    ServiceMessage, ServiceRegister, ServiceStatus,
+};
 use caucus_recipes::Written;
 use caucus_recipes::services::check::is_checkable;
 use caucus_recipes::services::discovery::{TAGS_MAX, warnings};
@@ -8,17 +14,15 @@ use caucus_recipes::services::{
 };
 use http::HeaderValue;
 
-use crate::body::or_default;
 use crate::call::{HttpCall, TIMEOUT, check_length};
 use crate::condition;
 use crate::frames::{self, Frames, MessageSource};
-use crate::json::{self, ObjectWriter};
 use crate::lease::ttl;
-use crate::openapi::{self, Operation, fields, message, text, word};
+use crate::openapi::{self, Operation};
 use crate::problem::{Code, Problem, invalid};
 use crate::recipes::listing;
 use crate::recipes::members::check_metadata;
-use crate::reply::{self, Answer, Streamed};
+use crate::reply::{self, Answer, Reply, Streamed};
 
 /// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 30;
@@ -29,69 +33,6 @@ const INTERVAL_S_MAX: u64 = 3600;
 /// The number of missed checks after which an instance becomes critical.
 const MISSING_MAX: u64 = 3;
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "ServiceRegister")]
-struct RegisterBody {
-    /// A host name or an IP address. The response header `Caucus-Warning` names what DNS or Prometheus cannot serve.
-    address: String,
-    port: u16,
-    #[serde(default, deserialize_with = "or_default")]
-    tags: Vec<String>,
-    #[serde(default, deserialize_with = "or_default")]
-    metadata: Written,
-    /// The seconds without a heartbeat until the instance is critical. Defaults to 30; not allowed with `check`.
-    #[serde(default)]
-    ttl: Option<i64>,
-    /// The seconds that the instance may stay critical before it is removed.
-    #[serde(default)]
-    critical_after: Option<u64>,
-    /// An active health check, which the nodes run.
-    #[serde(default)]
-    check: Option<CheckBody>,
-    #[serde(default)]
-    status: Option<Status>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "ServiceCheck")]
-struct CheckBody {
-    /// The path of an HTTP check. A status of 200 to 299 passes, and 429 is a warning.
-    #[serde(default)]
-    http: Option<String>,
-    /// The port of a TCP check, as an alternative to `http`.
-    #[serde(default)]
-    tcp: Option<u16>,
-    /// The check interval in seconds.
-    interval: u64,
-    #[serde(default)]
-    timeout: Option<u64>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "ServiceHeartbeat")]
-struct HeartbeatBody {
-    #[serde(default)]
-    status: Option<Status>,
-    #[serde(default, deserialize_with = "or_default")]
-    note: String,
-}
-
-/// Returns the schema of the output of [`write_instance`].
-fn described() -> serde_json::Value {
-    let check = fields().texts("http?").numbers("tcp? interval timeout");
-    fields()
-        .texts("id address note")
-        .numbers("port ttl critical_after? revision")
-        .list("tags", text())
-        .has("metadata", serde_json::json!({}))
-        .has("status", word("passing warning critical"))
-        .has("check?", check)
-        .named("Instance")
-}
-
 pub(crate) fn operations() -> Vec<Operation> {
     const SERVICE: &str = "/v1/services/{service}";
     const INSTANCE: &str = "/v1/services/{service}/{instance}";
@@ -99,17 +40,15 @@ pub(crate) fn operations() -> Vec<Operation> {
         "/v1/services/{service}/{instance}/heartbeat",
         "/v1/services/{service}/watch",
     );
-    let all = || fields().list("instances", described());
     vec![
-        listing::operation("list_services", "/v1/services", "service", "services"),
+        listing::operation::<ServiceNames>("list_services", "/v1/services", "service"),
         openapi::get(
             "list_instances",
             SERVICE,
             "Lists the instances of a service",
         )
         .handler(list)
-        .query(&["timeout", "healthy", "tag"])
-        .gives(200, all()),
+        .query(&["timeout", "healthy", "tag"]),
         openapi::get(
             "watch_instances",
             watch,
@@ -117,20 +56,16 @@ pub(crate) fn operations() -> Vec<Operation> {
         )
         .handler(self::watch)
         .query(&["timeout", "changes"])
-        .streams([
-            message("instances", all().numbers("revision")),
-            message("changed", all().list("removed", text()).numbers("revision")),
-        ]),
+        .streams_of::<ServiceMessage>(),
         openapi::get("get_instance", INSTANCE, "Returns an instance")
             .handler(get)
             .query(TIMEOUT)
-            .gives(200, described())
             .fails(&[Code::InstanceNotFound]),
         openapi::put("register_instance", INSTANCE, "Registers an instance")
             .conditional()
             .handler(register)
             .query(TIMEOUT)
-            .takes::<RegisterBody>()
+            .takes::<ServiceRegister>()
             .example(serde_json::json!({ "address": "127.0.0.1", "port": 7400, "tags": ["blue"] }))
             .done(),
         openapi::delete("remove_instance", INSTANCE, "Removes an instance")
@@ -143,13 +78,13 @@ pub(crate) fn operations() -> Vec<Operation> {
             .repeated()
             .handler(heartbeat)
             .query(TIMEOUT)
-            .takes::<HeartbeatBody>()
+            .takes::<ServiceHeartbeat>()
             .done()
             .fails(&[Code::InstanceNotFound]),
     ]
 }
 
-fn instance(requested: RegisterBody) -> Result<(Instance, Health), Problem> {
+fn instance(requested: ServiceRegister) -> Result<(Instance, Health), Problem> {
     let fits = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
     let all_fit = fits(&requested.address) && requested.tags.iter().all(fits);
     if !all_fit || requested.tags.len() > TAGS_MAX {
@@ -158,7 +93,9 @@ fn instance(requested: RegisterBody) -> Result<(Instance, Health), Problem> {
              tags are allowed"
         )));
     }
-    check_metadata(&requested.metadata)?;
+    let metadata = requested.metadata.0.as_deref();
+    let metadata = metadata.map(Written::from).unwrap_or_default();
+    check_metadata(&metadata)?;
     let check = requested.check.map(check).transpose()?;
     if check.is_some() && !is_checkable(&requested.address) {
         return Err(invalid(
@@ -172,7 +109,7 @@ fn instance(requested: RegisterBody) -> Result<(Instance, Health), Problem> {
     };
     // A checked instance is critical until its first check. For other instances, the registration counts as a
     // heartbeat.
-    let status = requested.status.unwrap_or(match check {
+    let status = requested.status.map(status).unwrap_or(match check {
         Some(_) => Status::Critical,
         None => Status::Passing,
     });
@@ -180,7 +117,7 @@ fn instance(requested: RegisterBody) -> Result<(Instance, Health), Problem> {
         address: requested.address,
         port: requested.port,
         tags: requested.tags,
-        metadata: requested.metadata,
+        metadata,
         ttl,
         critical_after: requested.critical_after,
         check,
@@ -196,7 +133,15 @@ fn instance(requested: RegisterBody) -> Result<(Instance, Health), Problem> {
     Ok((instance, health))
 }
 
-fn check(requested: CheckBody) -> Result<InstanceCheck, Problem> {
+fn status(requested: ServiceStatus) -> Status {
+    match requested {
+        ServiceStatus::Passing => Status::Passing,
+        ServiceStatus::Warning => Status::Warning,
+        ServiceStatus::Critical => Status::Critical,
+    }
+}
+
+fn check(requested: ServiceCheck) -> Result<InstanceCheck, Problem> {
     let probe = match (requested.http, requested.tcp) {
         (Some(path), None) if is_path(&path) => Probe::Http(path),
         (None, Some(port)) if port > 0 => Probe::Tcp(port),
@@ -227,7 +172,7 @@ fn is_path(path: &str) -> bool {
 }
 
 async fn register(mut call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
-    let (requested, _) = call.json::<RegisterBody>().await?;
+    let (requested, _) = call.json::<ServiceRegister>().await?;
     let (instance, health) = instance(requested)?;
     let (frontend, deadline) = (call.frontend, call.deadline);
     let must_exist = condition::required_existence(condition::of_write(&call.parts.headers)?)?;
@@ -249,27 +194,29 @@ async fn deregister(call: HttpCall<'_>, service: &str, id: &str) -> Result<Answe
     Ok(reply::done_at(revision))
 }
 
-async fn get(call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
+async fn get(
+    call: HttpCall<'_>,
+    service: &str,
+    id: &str,
+) -> Result<Reply<shown::Instance>, Problem> {
     let (found, revision) =
         services::show_instance(call.frontend, service, id, call.deadline).await?;
     let found = found.ok_or(Error::NotFound)?;
-    Ok(reply::object_at(revision, |object| {
-        write_instance(object, &found)
-    }))
+    Ok(Reply::at(revision, &shown_instance(found)))
 }
 
 async fn heartbeat(mut call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
-    let (requested, _) = call.json::<HeartbeatBody>().await?;
+    let (requested, _) = call.json::<ServiceHeartbeat>().await?;
     check_length("note", requested.note.len(), TEXT_BYTES_MAX)?;
     let health = Health {
-        status: requested.status.unwrap_or(Status::Passing),
+        status: requested.status.map_or(Status::Passing, status),
         note: requested.note,
     };
     let revision = services::heartbeat(call.frontend, service, id, &health, call.deadline).await?;
     Ok(reply::done_at(revision))
 }
 
-async fn list(call: HttpCall<'_>, service: &str) -> Result<Answer, Problem> {
+async fn list(call: HttpCall<'_>, service: &str) -> Result<Reply<Instances>, Problem> {
     let healthy = call.params.flag("healthy")?;
     let tag = call.params.text("tag")?;
     let (mut all, revision) = services::show(call.frontend, service, call.deadline).await?;
@@ -277,42 +224,37 @@ async fn list(call: HttpCall<'_>, service: &str) -> Result<Answer, Problem> {
     if let Some(tag) = tag {
         all.retain(|found| found.instance.tags.iter().any(|has| has == tag));
     }
-    Ok(reply::object_at(revision, |object| {
-        object.objects("instances", &all, write_instance);
-    }))
+    let instances = all.into_iter().map(shown_instance).collect();
+    Ok(Reply::at(revision, &Instances { instances }))
 }
 
-fn write_instance(object: &mut ObjectWriter<'_>, found: &Registered) {
-    let Registered {
-        id,
-        instance,
-        health,
-        revision,
-    } = found;
-    object.text("id", id);
-    object.text("address", &instance.address);
-    object.number("port", u64::from(instance.port));
-    json::array(object.field("tags"), &instance.tags, |out, tag| {
-        json::text(out, tag);
-    });
-    object.json("metadata", instance.metadata.get());
-    object.text("status", health.status.name());
-    object.text("note", &health.note);
-    object.number("ttl", instance.ttl);
-    if let Some(after) = instance.critical_after {
-        object.number("critical_after", after);
-    }
-    if let Some(check) = &instance.check {
-        let mut inner = ObjectWriter::begin(object.field("check"));
-        match &check.probe {
-            Probe::Http(path) => inner.text("http", path),
-            Probe::Tcp(port) => inner.number("tcp", u64::from(*port)),
+fn shown_instance(found: Registered) -> shown::Instance {
+    let instance = found.instance;
+    let check = instance.check.map(|check| {
+        let (http, tcp) = match check.probe {
+            Probe::Http(path) => (Some(path), None),
+            Probe::Tcp(port) => (None, Some(port)),
+        };
+        shown::InstanceCheck {
+            http,
+            tcp,
+            interval: check.interval,
+            timeout: check.timeout,
         }
-        inner.number("interval", check.interval);
-        inner.number("timeout", check.timeout);
-        inner.end();
+    });
+    shown::Instance {
+        id: found.id,
+        address: instance.address,
+        port: instance.port,
+        tags: instance.tags,
+        metadata: Json::parse(instance.metadata.get().as_bytes()),
+        status: found.health.status.name().into(),
+        note: found.health.note,
+        ttl: instance.ttl,
+        critical_after: instance.critical_after,
+        check,
+        revision: found.revision,
     }
-    object.number("revision", *revision);
 }
 
 async fn watch(call: HttpCall<'_>, service: &str) -> Result<Streamed, Problem> {
@@ -335,10 +277,11 @@ async fn watch(call: HttpCall<'_>, service: &str) -> Result<Streamed, Problem> {
 fn write_all(frames: &mut Frames, watch: &ServiceWatch) {
     frames.shared(watch.results(), "instances", |frames| {
         let (instances, revision) = watch.instances();
-        frames.message("instances", Some(revision.0), |object| {
-            object.objects("instances", &instances, write_instance);
-            object.number("revision", revision.0);
+        let message = ServiceMessage::Instances(InstanceSnapshot {
+            instances: instances.into_iter().map(shown_instance).collect(),
+            revision: revision.0,
         });
+        frames.send(Some(revision.0), &message);
     });
 }
 
@@ -358,13 +301,12 @@ impl MessageSource for InstanceStream {
         frames.shared(self.watch.results(), "changed", |frames| {
             let (updated, removed) = self.watch.difference(&change);
             let revision = self.watch.revision().0;
-            frames.message("changed", Some(revision), |object| {
-                object.objects("instances", &updated, write_instance);
-                json::array(object.field("removed"), &removed, |out, id| {
-                    json::text(out, id)
-                });
-                object.number("revision", revision);
+            let message = ServiceMessage::Changed(InstanceChanges {
+                instances: updated.into_iter().map(shown_instance).collect(),
+                removed,
+                revision,
             });
+            frames.send(Some(revision), &message);
         });
         Ok(())
     }

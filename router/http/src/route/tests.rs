@@ -6,7 +6,7 @@ fn request(method: &str, uri: &str) -> Parts {
 }
 
 fn route_of(uri: &str) -> &'static Route {
-    RoutingTable::get().route(&request("GET", uri), |_| None)
+    RoutingTable::get().route(&request("GET", uri), &Query::default(), |_| None)
 }
 
 #[test]
@@ -14,7 +14,7 @@ fn every_operation_reaches_its_handler() {
     for ((service, ..), operation) in operations() {
         let (id, uri) = (operation.id, operation.path.replace(['{', '}'], ""));
         let parts = request(&operation.method.to_uppercase(), &uri);
-        let route = RoutingTable::get().route(&parts, |_| None);
+        let route = RoutingTable::get().route(&parts, &Query::default(), |_| None);
         assert_eq!(route.service, service, "{id}");
         assert_eq!(route.is_view(&parts), operation.serving.is_view, "{id}");
         let is_in_table = [Service::Plain, Service::Recipe, Service::Operator].contains(&service);
@@ -31,7 +31,10 @@ fn every_operation_reaches_its_handler() {
 /// Returns the path parameters of a request, or the detail of its problem.
 fn selected(method: &str, uri: &str) -> String {
     let parts = request(method, uri);
-    match RoutingTable::get().route(&parts, |_| None).select(&parts) {
+    match RoutingTable::get()
+        .route(&parts, &Query::default(), |_| None)
+        .select(&parts)
+    {
         Ok((_, values)) => values.join(","),
         Err(problem) => problem.to_string(),
     }

@@ -1,17 +1,16 @@
 //! The routes with which a standby changes its primary: its history hold, and the steps of a promotion.
 
 use caucus_access::Frontend;
-use caucus_api::standby::{PrimaryDemoted, cluster_of};
+use caucus_api::standby::PrimaryDemoted;
 use caucus_follow::standby::PromotionStep;
-use caucus_follow::{FollowError, SourceKind, Ticket};
+use caucus_follow::{FollowError, Ticket};
 use caucus_router::Outcome;
 use prost::Message as _;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{admit, encoded, standby_id};
+use super::{admit, encoded, problem, standby_id};
 use crate::call::HttpCall;
-use crate::operator::no_map;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::Answer;
@@ -44,16 +43,11 @@ pub(super) async fn demote(call: HttpCall<'_>) -> Result<Answer, Problem> {
     Ok(encoded(&PrimaryDemoted { revision }))
 }
 
-/// Ignores the generation: a group recovery during the promotion must not leave this cluster demoted.
 pub(super) async fn reinstate(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let follower = admit(frontend, deadline).await?;
     let ticket = read_step(call.payload).await?.ticket;
-    if !is_source(frontend, &ticket)? {
-        return Err(invalid(
-            "the source's addresses serve another cluster, and the primary may still be demoted",
-        ));
-    }
+    follower.check_reinstatement(&ticket).map_err(problem)?;
     let reinstated = follower.reinstate(&ticket);
     run(frontend, ("reinstate", &ticket), reinstated, deadline).await?;
     Ok(encoded(&()))
@@ -63,23 +57,15 @@ pub(super) async fn hand_over(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let (frontend, deadline) = (call.frontend, call.deadline);
     let follower = admit(frontend, deadline).await?;
     let PromotionStep { ticket, successor } = read_step(call.payload).await?;
-    let unavailable = |error: FollowError| Problem::new(Code::Unavailable, error.to_string());
-    // An unrelated cluster that has replaced the former primary at its addresses is not affected.
-    if !is_source(frontend, &ticket)?
-        && !follower.is_relative(&ticket).await.map_err(unavailable)?
-    {
+    let successor = successor.unwrap_or_default();
+    let is_affected = follower.check_hand_over(&ticket, &successor).await;
+    if !is_affected.map_err(problem)? {
         return Ok(encoded(&()));
-    }
-    let (is_planned, successor) = (ticket.diverged_at == 0, successor.unwrap_or_default());
-    if is_planned && (successor.kind() != SourceKind::Caucus || successor.endpoints.is_empty()) {
-        return Err(invalid(
-            "a planned hand-over requires the new primary's addresses",
-        ));
     }
     let handed_over = follower.hand_over(&ticket, successor);
     run(frontend, ("hand_over", &ticket), handed_over, deadline).await?;
     // After a forced promotion, the hold keeps the lost writes.
-    if is_planned {
+    if ticket.diverged_at == 0 {
         frontend
             .retain_for_standby(ticket.follower, None, deadline)
             .await?;
@@ -91,13 +77,6 @@ async fn read_step(payload: &mut Payload) -> Result<PromotionStep, Problem> {
     let step = PromotionStep::decode(payload.read_up_to(STEP_BYTES_MAX).await?);
     let step = step.ok().filter(|step| step.ticket.attempt > 0);
     step.ok_or_else(|| invalid("the body is not a step of a promotion"))
-}
-
-/// Whether a ticket names this cluster as its source, in any generation or by its short ID.
-fn is_source(frontend: &Frontend, ticket: &Ticket) -> Result<bool, Problem> {
-    let own_id = frontend.map().ok_or_else(no_map)?.cluster_id().to_string();
-    let named = cluster_of(&ticket.source_id);
-    Ok(named == own_id || own_id.get(..16) == Some(named))
 }
 
 /// Runs a step with its audit line.

@@ -12,7 +12,7 @@ use futures::stream::BoxStream;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response};
 
-use super::{admit, encoded, standby_id};
+use super::{admit, encoded, problem, standby_id};
 use crate::call::HttpCall;
 use crate::key;
 use crate::problem::{Code, Problem, invalid};
@@ -73,10 +73,7 @@ pub(super) async fn retries(call: HttpCall<'_>) -> Result<Answer, Problem> {
         Some(cursor) => follower.request_page(cursor).await.map(|it| encoded(&it)),
         None => follower.requests(seal_key).await.map(|it| encoded(&it)),
     };
-    response.map_err(|error| match error {
-        caucus_follow::FollowError::Refused(why) => invalid(why),
-        error => Problem::new(Code::Unavailable, error.to_string()),
-    })
+    response.map_err(problem)
 }
 
 pub(super) async fn accounts(call: HttpCall<'_>) -> Result<Answer, Problem> {

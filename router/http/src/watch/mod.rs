@@ -21,6 +21,7 @@ use axum::body::Body;
 use caucus_access::{Frontend, ProgressTimer, Watches};
 use caucus_api::holders::has_leased_key;
 use caucus_api::limits::PAGE_KEYS_MAX;
+use caucus_http_types::watch::{self as shown, WatchSynced};
 use caucus_ring::Revision;
 use caucus_router::watch::{WatchMessage, WatchUpdate};
 use caucus_router::{Error, Listing};
@@ -31,7 +32,7 @@ use self::notifications::NotificationSchedule;
 use self::request::HttpWatchRequest;
 use super::call::HttpCall;
 use super::frames::{self, Frames, MessageSource, StreamPosition};
-use super::openapi::{self, Operation, fields, message, word};
+use super::openapi::{self, Operation};
 use super::problem::{Code, Problem};
 
 /// The ID of the stream's only watch.
@@ -42,25 +43,6 @@ const CHUNK_BYTES: usize = 64 << 10;
 const FRAGMENT_BYTES: usize = 4 << 20;
 
 pub(super) fn operations() -> Vec<Operation> {
-    let previous = fields().value().revisions();
-    let change = fields()
-        .has("type", word("put delete"))
-        .key()
-        .value()
-        .numbers("revision create_revision? version?")
-        .texts("lease?")
-        .has("previous?", previous.named("Previous"));
-    let changes = fields()
-        .numbers("revision group?")
-        .booleans("more?")
-        .list("changes", change.named("Change"));
-    let state = fields().key().value().revisions().texts("lease?");
-    let messages = [
-        message("state", state),
-        message("synced", fields().numbers("revision items")),
-        message("changes", changes),
-        message("progress", fields().numbers("revision")),
-    ];
     vec![
         openapi::get("watch", "/v1/watch", "Streams changes to keys").handler(begin)
             .more(
@@ -70,14 +52,14 @@ pub(super) fn operations() -> Vec<Operation> {
             .query(request::PARAMS).unparsed()
             .resumed()
             .header("Caucus-Fragments", "`true` splits a large revision into messages, of which all but the last have `more`")
-            .streams(messages)
+            .streams_of::<shown::WatchMessage>()
             .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
     ]
 }
 
 /// Starts a watch. An invalid request returns an error response instead of a stream.
 async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
-    let requested = request::parse(call.parts, call.frontend.options())?;
+    let requested = request::parse(&call)?;
     let deadline = Instant::now() + requested.timeout;
     let frames = Frames::requested(call.parts);
     let mut stream = HttpWatch::new(call.frontend, requested);
@@ -197,10 +179,9 @@ impl HttpWatch {
             None => {
                 self.watches.open(WATCH, spec, deadline).await?;
                 self.position = self.id(page.revision.0);
-                frames.message("synced", self.position, |object| {
-                    object.number("revision", page.revision.0);
-                    object.number("items", self.sent);
-                });
+                let (revision, items) = (page.revision.0, self.sent);
+                let synced = shown::WatchMessage::Synced(WatchSynced { revision, items });
+                frames.send(self.position, &synced);
             }
         }
         Ok(())
@@ -242,27 +223,18 @@ impl HttpWatch {
                     false => (usize::MAX, false),
                 };
                 let id = self.id(revision).filter(|_| !has_more);
+                let group = spec.by_group.then_some(u64::from(message.group));
                 frames.message("changes", id, |object| {
-                    object.number("revision", revision);
-                    if spec.by_group {
-                        object.number("group", u64::from(message.group));
-                    }
-                    if has_more {
-                        object.boolean("more", true);
-                    }
-                    // The Rust client joins fragments as text, so this field must be the last.
-                    object.objects("changes", wanted.by_ref().take(count), |object, event| {
-                        write::change(object, event, filter.show);
-                    });
+                    write::changes_head(object, revision, group, has_more);
+                    write::changes(object, wanted.by_ref().take(count), filter.show);
                 });
             }
         }
         self.position = self.position.max(self.id(through));
         // An empty update answers a progress request: no more events follow at or below `through`.
         if events.is_empty() && self.notifications.take_update() && !spec.by_group {
-            frames.message("progress", Some(through), |object| {
-                object.number("revision", through);
-            });
+            let progress = shown::WatchMessage::Progress { revision: through };
+            frames.send(Some(through), &progress);
         }
     }
 }

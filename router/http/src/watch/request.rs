@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_ring::Revision;
+use caucus_router::Listing;
 use caucus_router::watch::WatchSpec;
-use caucus_router::{Listing, RouterOptions};
-use http::request::Parts;
 
 use super::filter::{Filter, KeyChangeKind};
 use super::write::ChangeFields;
+use crate::call::HttpCall;
 use crate::frames;
 use crate::key;
 use crate::params::{Params, impossible};
@@ -57,8 +57,8 @@ pub(super) struct HttpWatchRequest {
 }
 
 /// Parses and validates a request.
-pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<HttpWatchRequest, Problem> {
-    let params = Params::parse(parts.uri.query(), PARAMS)?;
+pub(super) fn parse(call: &HttpCall<'_>) -> Result<HttpWatchRequest, Problem> {
+    let (parts, params) = (call.parts, call.checked_query(PARAMS)?);
     let (start, end, prefix) = range(&params)?;
     let resumed = frames::last_event_id(parts)?;
     let from = params.number("from", 1..=usize::MAX >> 1)?;
@@ -106,7 +106,7 @@ pub(super) fn parse(parts: &Parts, options: &RouterOptions) -> Result<HttpWatchR
             .headers
             .get("caucus-fragments")
             .is_some_and(|value| value == "true"),
-        timeout: params.timeout(parts, options)?,
+        timeout: call.timeout(&params)?,
     })
 }
 

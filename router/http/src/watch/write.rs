@@ -66,7 +66,33 @@ pub(super) fn fragment<'a>(
     (count, false)
 }
 
-pub(super) fn change(object: &mut ObjectWriter<'_>, event: &Event, show: ChangeFields) {
+pub(super) fn changes_head(
+    object: &mut ObjectWriter<'_>,
+    revision: u64,
+    group: Option<u64>,
+    has_more: bool,
+) {
+    object.number("revision", revision);
+    if let Some(group) = group {
+        object.number("group", group);
+    }
+    if has_more {
+        object.boolean("more", true);
+    }
+}
+
+/// The Rust client joins fragments as text, so this field must be the last of its message.
+pub(super) fn changes<'a>(
+    object: &mut ObjectWriter<'_>,
+    events: impl Iterator<Item = &'a Arc<Event>>,
+    show: ChangeFields,
+) {
+    object.objects("changes", events, |object, event| {
+        change(object, event, show)
+    });
+}
+
+fn change(object: &mut ObjectWriter<'_>, event: &Event, show: ChangeFields) {
     match &event.record {
         Some(record) => {
             object.text("type", "put");
@@ -89,5 +115,62 @@ pub(super) fn change(object: &mut ObjectWriter<'_>, event: &Event, show: ChangeF
                 previous.version,
             );
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_http_types::problem::{self as shown, MessageHead};
+    use caucus_http_types::watch::WatchMessage;
+
+    use super::*;
+    use crate::frames::Framing;
+    use crate::round_trip::{items, parsed, records};
+
+    fn line(write: impl FnOnce(&mut Frames)) -> Vec<u8> {
+        let mut frames = Frames::new(Framing::Lines);
+        write(&mut frames);
+        frames.take().trim_ascii_end().to_vec()
+    }
+
+    #[test]
+    fn changes_match_their_type() {
+        let events = items().into_iter().map(|item| Event {
+            key: item.key,
+            revision: 5,
+            previous: item.record.clone(),
+            event_order: 0,
+            record: item.record,
+        });
+        let events: Vec<_> = events.map(Arc::new).collect();
+        for (keys_only, previous) in [(false, false), (false, true), (true, true)] {
+            let json = line(|frames| {
+                frames.message("changes", None, |object| {
+                    changes_head(object, 5, previous.then_some(2), previous);
+                    changes(
+                        object,
+                        events.iter(),
+                        ChangeFields {
+                            keys_only,
+                            previous,
+                        },
+                    );
+                });
+            });
+            parsed::<WatchMessage>(&json);
+            let head: MessageHead = serde_json::from_slice(&json).unwrap();
+            assert_eq!((head.revision, head.more), (Some(5), previous));
+        }
+    }
+
+    #[test]
+    fn the_state_and_the_end_match_their_types() {
+        for (key, record) in records() {
+            let state = |object: &mut ObjectWriter<'_>| object.record(&key, &record, false);
+            parsed::<WatchMessage>(&line(|frames| frames.message("state", None, state)));
+        }
+        for reason in [End::Compacted { revision: 5 }, End::Lagging { resume: 5 }] {
+            parsed::<shown::End>(&line(|frames| end(frames, reason)));
+        }
     }
 }

@@ -65,11 +65,8 @@ pub enum Probe {
 }
 
 /// The status of an instance.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[schemars(rename = "ServiceStatus")]
 pub enum Status {
     /// The instance is healthy.
     Passing,

@@ -1,5 +1,7 @@
 //! Reads and watches all services at once, as a sequence of changes. The caller keeps only the fields that it needs.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use caucus_access::{Frontend, Watches};
 use caucus_api::shard::Record;
@@ -136,6 +138,30 @@ impl<'a> RegistryScan<'a> {
         let changes =
             items.filter_map(|item| RegistryChange::parse(&item.key, item.record.as_ref()));
         Ok(Some(changes.collect()))
+    }
+
+    /// Passes each instance to `visit`, with its service name, its ID and its status. An error ends the scan.
+    pub async fn for_each_instance<E: From<Error>>(
+        mut self,
+        deadline: Instant,
+        mut visit: impl FnMut((String, String), &Instance, Status) -> Result<(), E>,
+    ) -> Result<(), E> {
+        // Each status waits here for the registration of its instance.
+        let mut statuses = HashMap::new();
+        while let Some(page) = self.next(deadline).await? {
+            for change in page {
+                let name = (change.service, change.id);
+                match change.update {
+                    InstanceUpdate::Status(status) => _ = statuses.insert(name, status),
+                    InstanceUpdate::Registration(None) => {}
+                    InstanceUpdate::Registration(Some(instance)) => {
+                        let status = statuses.remove(&name).unwrap_or(Status::Critical);
+                        visit(name, &instance, status)?;
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 }
 

@@ -15,11 +15,8 @@ use crate::stored::{decode, encode};
 
 /// A retention policy. Messages beyond any limit are removed, oldest first. A publication is removed as a whole, and
 /// the newest one is always retained.
-#[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
-)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "Retention")]
 pub struct Policy {
     /// The maximum number of messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use caucus_http_types::problem as reported;
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderMap};
 use serde::Deserialize;
@@ -96,6 +97,16 @@ pub struct Problem {
     pub retryable: bool,
 }
 
+impl From<reported::Problem> for Problem {
+    fn from(problem: reported::Problem) -> Problem {
+        Problem {
+            code: problem.code,
+            detail: problem.detail,
+            retryable: problem.retryable,
+        }
+    }
+}
+
 impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.detail.as_str() {
@@ -110,8 +121,9 @@ pub(super) fn problem(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> P
         .get(CONTENT_TYPE)
         .is_some_and(|kind| kind == "application/problem+json");
     let parsed = is_problem
-        .then(|| serde_json::from_slice(body).ok())
-        .flatten();
+        .then(|| serde_json::from_slice::<reported::Problem>(body).ok())
+        .flatten()
+        .map(Problem::from);
     let is_text = headers
         .get(CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));

@@ -235,7 +235,7 @@ impl Endpoints {
             let mut request = request.clone();
             request.avoids_pool = avoids_pool;
             let renewed = self.attempt(index, &request).await.and_then(|body| {
-                self.field::<u64>(&self.read(&body)?, "ttl")?;
+                self.read::<caucus_http_types::leases::LeaseAlive>(&body)?;
                 Ok(body)
             });
             (index, renewed)

@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_http_types::problem as reported;
 use caucus_sync::Backoff;
 use hyper::Method;
 use hyper::header::RETRY_AFTER;
 use hyper::http::response::Parts;
-use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::error::problem;
@@ -83,7 +83,7 @@ impl EndpointFailure {
         let seconds = head.headers.get(RETRY_AFTER);
         let seconds = seconds.and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
         let is_not_applied =
-            serde_json::from_slice::<Value>(body).is_ok_and(|it| it["outcome"] == "not_applied");
+            serde_json::from_slice::<reported::Problem>(body).is_ok_and(|it| it.is_not_applied());
         EndpointFailure {
             retry_after: Duration::from_secs(u64::from(seconds.unwrap_or(0))),
             is_unknown: head.status.is_server_error() && !is_not_applied,

@@ -79,6 +79,7 @@ pub enum FormatLevel {
     ///
     /// - Requests: idempotency records have an index on disk, and keep their age in moves and promotions. A group stores
     ///   its time, and deletes expired records in bounded steps. Nodes report their limit on these records.
+    ///   Fingerprints cover the canonical query.
     /// - History: the catalog stores the retention clock and its samples of revisions.
     /// - Transactions: a group that only contributes small reads stays out of two-phase commit.
     /// - Leases: the end of a lease ignores the copies of a move, and only a serving home reports a lease as missing.

@@ -1,7 +1,7 @@
 //! Finds the znodes of other clients that a restored child count omits (`deploy/caucus/PROTOCOLS.md`).
 
 use caucus_api::znode;
-use serde_json::Value;
+use caucus_http_types::kv::{Page, Record};
 
 use super::remote::{Remote, send_with_retry};
 use super::written::BUILT_IN;
@@ -27,7 +27,7 @@ impl Remote {
         let (mut cursor, mut directories) = (None::<String>, Vec::new());
         loop {
             let request = get(Query(path.clone()).with("cursor", cursor.as_ref()).0);
-            let page = match send_with_retry(self.endpoints(), &request).await {
+            let page: Page = match send_with_retry(self.endpoints(), &request).await {
                 Ok(page) => page,
                 Err(error) if error.code() == Some("permission_denied") => {
                     notice!("warning: cannot check the child counts of znodes: {error}");
@@ -35,15 +35,15 @@ impl Remote {
                 }
                 Err(error) => return Err(error.to_string()),
             };
-            let items = page["items"].as_array().into_iter().flatten();
+            let items = page.items.iter();
             let mut uncounted = items.filter_map(|item| self.uncounted(item, &mut directories));
             if let Some((root, path)) = uncounted.find(|(_, path)| !is_copied(path)) {
                 return Err(format!(
                     "another client has created the znode `{path}` in `{root}`, and the copied child count of its parent omits it, so the tree must be deleted and copied again"
                 ));
             }
-            match page["cursor"].as_str() {
-                Some(next) => cursor = Some(next.to_owned()),
+            match page.cursor {
+                Some(next) => cursor = Some(next),
                 None => return Ok(()),
             }
         }
@@ -53,10 +53,10 @@ impl Remote {
     /// `directories` has the directory keys above the previous item, each with the revision that set its count.
     fn uncounted(
         &self,
-        item: &Value,
+        item: &Record,
         directories: &mut Vec<(String, u64)>,
     ) -> Option<(String, String)> {
-        let key = item["key"].as_str()?;
+        let key = item.key.key.as_deref()?;
         let root = znode::root_of(key.as_bytes())?;
         let path = String::from_utf8(znode::path(root, key.as_bytes())?.to_vec()).ok()?;
         let written = self.written.as_ref();
@@ -64,11 +64,11 @@ impl Remote {
         directories.retain(|(above, _)| key.starts_with(above.as_str()));
         if key.ends_with('/') {
             // An import writes version 1, which dates the write of an earlier run.
-            let first = item["revision"].as_u64().filter(|_| item["version"] == 1);
+            let first = (item.version == 1).then_some(item.revision);
             directories.push((key.to_owned(), own.max(first).unwrap_or(0)));
             return None;
         }
-        let created = item["create_revision"].as_u64()?;
+        let created = item.create_revision;
         let is_counted = directories
             .last()
             .is_some_and(|(above, since)| !key[above.len()..].contains('/') && *since <= created);

@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use caucus_api::backup::{ClusterMetadata, MEDIA_TYPE, SavedSplits};
+use caucus_http_types::accounts::Auth;
+use caucus_http_types::backup::MetadataRestored;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
-use serde_json::Value;
 
+use super::RestoreSummary;
 use super::remote::send_with_retry;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
@@ -29,7 +31,7 @@ pub struct MetadataRestore {
     is_supported: bool,
     auth_enabled: bool,
     /// The skipped splits that the check has already reported.
-    skipped_splits: Vec<Value>,
+    skipped_splits: Vec<String>,
 }
 
 impl MetadataRestore {
@@ -66,7 +68,7 @@ impl MetadataRestore {
             Ok(plan) => {
                 warn_of_plan(&plan, &metadata);
                 skipped_splits = warn_of_splits(&plan, &[]);
-                (true, plan["auth_enabled"] == true)
+                (true, plan.auth_enabled)
             }
             Err(error) if matches!(error.code(), Some("not_found" | "mixed_versions")) => {
                 missing.push(
@@ -74,8 +76,8 @@ impl MetadataRestore {
                         .to_owned(),
                 );
                 metadata = ClusterMetadata::default();
-                let auth = endpoints.send_for_json(&get("/v1/auth")).await?;
-                (false, auth["enabled"] == true)
+                let auth: Auth = endpoints.send_for(&get("/v1/auth")).await?;
+                (false, auth.enabled)
             }
             Err(error) => return Err(error.into()),
         };
@@ -105,12 +107,12 @@ impl MetadataRestore {
     }
 
     /// Adds the numbers of restored items to a summary.
-    pub(super) fn describe(&self, summary: &mut Value) {
-        summary["users"] = self.metadata.users.len().into();
-        summary["roles"] = self.metadata.roles.len().into();
-        summary["quotas"] = self.metadata.quotas.len().into();
-        summary["routing_rules"] = self.metadata.rules.len().into();
-        summary["auth_enabled"] = self.auth_enabled.into();
+    pub(super) fn describe(&self, summary: &mut RestoreSummary) {
+        summary.users = Some(self.metadata.users.len());
+        summary.roles = Some(self.metadata.roles.len());
+        summary.quotas = Some(self.metadata.quotas.len());
+        summary.routing_rules = Some(self.metadata.rules.len());
+        summary.auth_enabled = Some(self.auth_enabled);
     }
 
     /// Writes the metadata. If that enables authentication, returns the token for all further requests.
@@ -130,7 +132,7 @@ impl MetadataRestore {
         match send(endpoints, &self.metadata, &query).await {
             Ok(done) => {
                 warn_of_splits(&done, &self.skipped_splits);
-                Ok(done["token"].as_str().map(str::to_owned))
+                Ok(done.token)
             }
             Err(error) => Err(Fatal::failed(format!(
                 "{error}; no key was written; {RETRY_AS_ROOT}"
@@ -143,7 +145,7 @@ async fn send(
     endpoints: &Endpoints,
     metadata: &ClusterMetadata,
     query: &str,
-) -> Result<Value, Error> {
+) -> Result<MetadataRestored, Error> {
     let mut body = BytesMut::new();
     metadata.append(&mut body);
     let path = format!("/v1/restore/metadata?timeout=60&{query}");
@@ -153,11 +155,11 @@ async fn send(
     send_with_retry(endpoints, &request.wait(Duration::from_secs(60))).await
 }
 
-fn warn_of_plan(plan: &Value, metadata: &ClusterMetadata) {
-    if let Some(names) = names(&plan["kept"]) {
+fn warn_of_plan(plan: &MetadataRestored, metadata: &ClusterMetadata) {
+    if let Some(names) = names(&plan.kept) {
         notice!("warning: the cluster keeps its own, different definition of {names}");
     }
-    if let Some(names) = names(&plan["unusable_passwords"]) {
+    if let Some(names) = names(&plan.unusable_passwords) {
         notice!(
             "warning: these users need new passwords, because their password hashes are not supported: {names}"
         );
@@ -165,7 +167,7 @@ fn warn_of_plan(plan: &Value, metadata: &ClusterMetadata) {
     let decisions = metadata.splits.as_ref().map(SavedSplits::decisions);
     let has_decisions = decisions.is_some_and(|splits| !splits.directories.is_empty());
     // A node of an earlier release ignores the splits, and its response lacks the field.
-    if has_decisions && plan["skipped_splits"].is_null() {
+    if has_decisions && plan.skipped_splits.is_none() {
         notice!(
             "warning: directory splits and pins are not restored, because the cluster is below format level 9"
         );
@@ -179,20 +181,21 @@ fn warn_of_plan(plan: &Value, metadata: &ClusterMetadata) {
 }
 
 /// Prints the skipped splits of a response that are not yet `reported`, and returns them.
-fn warn_of_splits(response: &Value, reported: &[Value]) -> Vec<Value> {
-    let all = response["skipped_splits"].as_array().into_iter().flatten();
-    let skipped: Vec<Value> = all.filter(|one| !reported.contains(one)).cloned().collect();
-    if let Some(names) = names(&Value::Array(skipped.clone())) {
+fn warn_of_splits(response: &MetadataRestored, reported: &[String]) -> Vec<String> {
+    let all = response.skipped_splits.iter().flatten();
+    let skipped: Vec<String> = all.filter(|one| !reported.contains(one)).cloned().collect();
+    if let Some(names) = names(&skipped) {
         notice!("warning: these splits and pins are not restored: {names}");
     }
     skipped
 }
 
 /// Formats a list of names; `None` if the list is empty.
-fn names(list: &Value) -> Option<String> {
-    let all = list.as_array().filter(|all| !all.is_empty())?;
-    let shown = all.iter().take(NAMES_MAX).filter_map(Value::as_str);
-    let shown = shown.collect::<Vec<_>>().join(", ");
+fn names(all: &[String]) -> Option<String> {
+    if all.is_empty() {
+        return None;
+    }
+    let shown = all[..all.len().min(NAMES_MAX)].join(", ");
     Some(match all.len().saturating_sub(NAMES_MAX) {
         0 => shown,
         more => format!("{shown} and {more} more"),

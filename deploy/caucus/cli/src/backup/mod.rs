@@ -9,14 +9,14 @@ mod record;
 mod remote;
 mod restoration;
 mod restore;
+mod summary;
 mod written;
 
 use std::path::PathBuf;
 
-use caucus_backup::listing::{columns, shown};
+use caucus_backup::listing::shown;
 use caucus_backup::{BackupOptions, Destination, Error, Manifest};
 use clap::Subcommand;
-use serde_json::Value;
 
 use self::existing::{open_existing, warn_of_unreadable};
 use self::keys::KeyringArgs;
@@ -26,6 +26,7 @@ pub use self::remote::Remote;
 pub use self::restoration::{Restoration, begin};
 pub use self::restore::RestoreArgs;
 pub(crate) use self::restore::restore;
+pub use self::summary::RestoreSummary;
 use crate::client_args::ClientArgs;
 use crate::clock::unix_ms;
 use crate::fatal::Fatal;
@@ -270,10 +271,13 @@ fn report_deletion(name: &str) -> Result<(), Fatal> {
 
 /// Prints backups. A piped table sorts its columns by name, but `cluster` comes last: scripts rely on the positions of the others.
 fn print(form: OutputFormat, backups: &[Manifest]) -> Result<(), Fatal> {
+    let mut rows = Vec::from_iter(backups.iter().map(shown));
     if form != OutputFormat::Table || form.is_terminal_view() {
-        return form.print(&shown(backups));
+        return form.print(&rows);
     }
-    let rows: Vec<Value> = backups.iter().map(columns).collect();
+    for row in &mut rows {
+        (row.cluster, row.has_users) = (None, None);
+    }
     let table = form.text(&serde_json::value::to_raw_value(&rows).map_err(Fatal::failed)?);
     let width = table.lines().map(str::len).max().unwrap_or(0);
     let clusters = backups.iter().map(|backup| backup.cluster.as_str());

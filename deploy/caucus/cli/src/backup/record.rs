@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use caucus_http_types::backup::{RestoreState, RestoreStateChange, RestoreStateChanged};
+use serde::de::DeserializeOwned;
 
 use super::remote::send_with_retry;
 use crate::endpoints::{Cluster, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
-use crate::request::post;
+use crate::request::{body, post};
 use crate::signals::{Signals, terminate};
 
 const NO_BACKUPS: &str =
@@ -76,17 +77,19 @@ impl RecordedRestore<'_> {
         write: impl AsyncFnOnce(&mut RestoreProgress) -> Result<T, Fatal>,
         progress: &mut RestoreProgress,
     ) -> Result<T, Fatal> {
-        let (prefix, replaces_history) = (self.prefix, self.replaces_history);
-        let start =
-            json!({ "state": "started", "prefix": prefix, "replaces_history": replaces_history });
-        let (run, mut named) = (fastrand::u32(1..), start.clone());
-        named["run"] = run.into();
-        let started = match send(&endpoints, &named).await {
+        let run = u64::from(fastrand::u32(1..));
+        let start = |run| RestoreStateChange {
+            replaces_history: self.replaces_history,
+            ..change(RestoreState::Started, self.prefix, run)
+        };
+        let started: Result<RestoreStateChanged, _> = match send(&endpoints, &start(run)).await {
             // A node of an earlier release rejects the `run` field.
-            Err(error) if error.code() == Some("malformed_json") => send(&endpoints, &start).await,
+            Err(error) if error.code() == Some("malformed_json") => {
+                send(&endpoints, &start(0)).await
+            }
             started => started,
         };
-        progress.has_run = started.as_ref().is_ok_and(|it| it["has_run"] == true);
+        progress.has_run = started.as_ref().is_ok_and(|it| it.has_run);
         if let Err(error) = started {
             progress.is_unrecorded =
                 !error.is_retryable() || matches!(error, Error::NoAnswer { unsent: true, .. });
@@ -108,11 +111,11 @@ impl RecordedRestore<'_> {
             endpoints = with_token(endpoints, token)?;
         }
         let end = match (progress.has_run, done.is_ok()) {
-            (true, true) => json!({ "state": "finished", "prefix": prefix, "run": run }),
-            (true, false) => json!({ "state": "reverted", "prefix": prefix, "run": run }),
-            (false, _) => json!({ "state": "finished", "prefix": prefix }),
+            (true, true) => change(RestoreState::Finished, self.prefix, run),
+            (true, false) => change(RestoreState::Reverted, self.prefix, run),
+            (false, _) => change(RestoreState::Finished, self.prefix, 0),
         };
-        let ended = send(&endpoints, &end).await;
+        let ended = send::<RestoreStateChanged>(&endpoints, &end).await;
         progress.is_unrecorded = ended.is_ok();
         let done = done?;
         ended.map_err(|error| {
@@ -130,16 +133,33 @@ pub(super) fn with_token(endpoints: Endpoints, token: &str) -> Result<Endpoints,
 }
 
 /// Clears the records of the unfinished restores and imports under a prefix, and returns the cluster's response.
-pub(super) async fn abandon(
+pub(super) async fn abandon<T: DeserializeOwned>(
     cluster: &Cluster,
     prefix: &str,
     dry_run: bool,
-) -> Result<Value, Fatal> {
-    let body = json!({ "state": "abandoned", "prefix": prefix, "dry_run": dry_run });
-    Ok(send(&cluster.connect()?, &body).await?)
+) -> Result<T, Fatal> {
+    let abandon = RestoreStateChange {
+        dry_run,
+        ..change(RestoreState::Abandoned, prefix, 0)
+    };
+    Ok(send(&cluster.connect()?, &abandon).await?)
 }
 
-async fn send(endpoints: &Endpoints, body: &Value) -> Result<Value, Error> {
-    let request = post("/v1/restore/state?timeout=60", body).repeatable();
+/// Returns a change of the record. A `run` of 0 is omitted.
+fn change(state: RestoreState, prefix: &str, run: u64) -> RestoreStateChange {
+    RestoreStateChange {
+        state,
+        prefix: prefix.to_owned(),
+        replaces_history: false,
+        dry_run: false,
+        run,
+    }
+}
+
+async fn send<T: DeserializeOwned>(
+    endpoints: &Endpoints,
+    change: &RestoreStateChange,
+) -> Result<T, Error> {
+    let request = post("/v1/restore/state?timeout=60", body(change)).repeatable();
     send_with_retry(endpoints, &request.wait(Duration::from_secs(60))).await
 }

@@ -10,19 +10,22 @@ use caucus_api::backup::{
 };
 use caucus_api::placement::TimeMark;
 use caucus_backup::{BackupSource, Contents, RestoreTarget, SourceError, SourceRequest};
+use caucus_http_types::backup::RestoredEntries;
+use caucus_http_types::kv::{self, TimeMarks};
+use caucus_http_types::leases::{LeaseGrant, LeaseGranted, LeaseKeepalive, LeasesAlive};
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _, TryFutureExt as _};
 use http_body_util::BodyDataStream;
 use hyper::Method;
 use hyper::header::{CONTENT_TYPE, HeaderName};
 use indicatif::ProgressBar;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::written::WrittenKeys;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::kv::encoded;
-use crate::request::{get, post};
+use crate::request::{body, get, post};
 
 /// The idle timeout of a backup stream, after which the node counts as failed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -156,7 +159,7 @@ impl Remote {
     }
 
     /// Sends backup entries to the cluster.
-    async fn restore(&self, entries: Bytes) -> Result<Value, Error> {
+    async fn restore(&self, entries: Bytes) -> Result<RestoredEntries, Error> {
         let query = match (self.is_full, self.zxids_up_to) {
             (true, _) => "?full=true".to_owned(),
             (false, Some(up_to)) => format!("?zxids_up_to={up_to}"),
@@ -185,22 +188,27 @@ impl Remote {
         }
         // Each grant has its own idempotency key, because an expired lease is granted again.
         let name = format!("restore-{:x}-{id:x}", fastrand::u64(..));
-        let own = post(
-            "/v1/leases",
-            json!({ "ttl": ttl_s, "lease": format!("{id:x}") }),
-        );
+        let grant = |lease| {
+            post(
+                "/v1/leases",
+                body(&LeaseGrant {
+                    ttl: ttl_s as i64,
+                    lease,
+                }),
+            )
+        };
+        let own = grant(Some(format!("{id:x}")));
         let own = own.header(HeaderName::from_static("idempotency-key"), &name);
         let own = own.expect("the name is a valid header value");
-        let granted = match send_with_retry(&self.endpoints, &own.repeatable()).await {
+        let granted: LeaseGranted = match send_with_retry(&self.endpoints, &own.repeatable()).await
+        {
             // The lease's client is still alive and uses it for other keys.
             Err(error) if error.code() == Some("lease_exists") => {
-                let new = post("/v1/leases", json!({ "ttl": ttl_s }));
-                self.endpoints.send_for_json(&new).await?
+                self.endpoints.send_for(&grant(None)).await?
             }
             granted => granted?,
         };
-        let got: String = self.endpoints.field(&granted, "lease")?;
-        let id = u64::from_str_radix(&got, 16);
+        let id = u64::from_str_radix(&granted.lease, 16);
         id.map_err(|error| self.malformed(&format!("has no valid lease ID: {error}")))
     }
 
@@ -214,9 +222,12 @@ impl Remote {
 }
 
 /// Sends a request of a backup or a restore, which must outlast a longer outage than other commands.
-pub(super) async fn send_with_retry(endpoints: &Endpoints, request: &Ask) -> Result<Value, Error> {
+pub(super) async fn send_with_retry<T: DeserializeOwned>(
+    endpoints: &Endpoints,
+    request: &Ask,
+) -> Result<T, Error> {
     let request = request.clone().retry_rounds(ROUNDS);
-    endpoints.send_for_json(&request).await
+    endpoints.send_for(&request).await
 }
 
 impl BackupSource for Remote {
@@ -231,21 +242,14 @@ impl BackupSource for Remote {
 
     fn time_marks(&self, after: u64) -> BoxFuture<'_, Result<Vec<TimeMark>, String>> {
         let request = get(format!("/v1/times?after={after}"));
-        let mark = |mark: &Value| {
-            Some(TimeMark {
-                revision: mark["revision"].as_u64()?,
-                since_s: mark["since_s"].as_u64()?,
-                until_s: mark["until_s"].as_u64()?,
-            })
+        let mark = |mark: kv::TimeMark| TimeMark {
+            revision: mark.revision,
+            since_s: mark.since_s,
+            until_s: mark.until_s,
         };
         async move {
             match send_with_retry(&self.endpoints, &request).await {
-                Ok(page) => {
-                    let marks = page["marks"]
-                        .as_array()
-                        .and_then(|marks| marks.iter().map(mark).collect());
-                    marks.ok_or_else(|| "the response is not a list of time marks".to_owned())
-                }
+                Ok(TimeMarks { marks }) => Ok(marks.into_iter().map(mark).collect()),
                 // The node or the cluster's format level predates revision times.
                 Err(error) if matches!(error.code(), Some("not_found" | "mixed_versions")) => {
                     Ok(Vec::new())
@@ -270,15 +274,12 @@ impl RestoreTarget for Remote {
         async move {
             let mut expired = Vec::new();
             for some in leases.chunks(LEASES) {
-                let some: Vec<String> = some.iter().map(|lease| format!("{lease:x}")).collect();
-                let request = post("/v1/leases/keepalive", json!({ "leases": some }));
+                let leases = some.iter().map(|lease| format!("{lease:x}")).collect();
+                let request = post("/v1/leases/keepalive", body(&LeaseKeepalive { leases }));
                 let done = send_with_retry(&self.endpoints, &request.repeatable()).await;
-                let done = done.map_err(|error| error.to_string())?;
-                let results = done["leases"].as_array().into_iter().flatten();
-                let ended = results.filter(|result| result["ttl"] == 0);
-                expired.extend(
-                    ended.filter_map(|it| u64::from_str_radix(it["lease"].as_str()?, 16).ok()),
-                );
+                let done: LeasesAlive = done.map_err(|error| error.to_string())?;
+                let ended = done.leases.iter().filter(|it| it.ttl == 0);
+                expired.extend(ended.filter_map(|it| u64::from_str_radix(&it.lease, 16).ok()));
             }
             Ok(expired)
         }

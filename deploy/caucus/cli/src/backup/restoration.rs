@@ -12,17 +12,17 @@ use caucus_api::forks::pause_before_fork;
 use caucus_backup::{
     BackupAge, DryRun, Error, KeySelection, RestoreTarget, Restored, revision_floor,
 };
-use serde_json::{Value, json};
+use caucus_http_types::backup::{RestoreBegin, RestoreBegun, RestoreStateChanged};
 
-use super::Remote;
 use super::metadata::{MetadataRestore, RETRY_AS_ROOT};
 use super::metered::Metered;
 use super::record::{RecordedRestore, RestoreProgress, abandon, with_token};
+use super::{Remote, RestoreSummary};
 use crate::clock::unix_ms;
 use crate::endpoints::{self, Cluster, Endpoints};
 use crate::fatal::Fatal;
 use crate::notice;
-use crate::request::post;
+use crate::request::{body, post};
 
 /// A restore or an import.
 pub struct Restoration<'a> {
@@ -59,7 +59,7 @@ impl Restoration<'_> {
         &self,
         cluster: &Cluster,
         write: impl AsyncFn(&KeySelection, &dyn RestoreTarget) -> Result<Restored, Error>,
-    ) -> Result<Value, Fatal> {
+    ) -> Result<RestoreSummary, Fatal> {
         let endpoints = cluster.connect()?;
         let rehearsal = DryRun::default();
         let checking = Metered::new(&rehearsal, None, None);
@@ -74,12 +74,13 @@ impl Restoration<'_> {
         if keys == 0 && !(has_users && self.known.is_some()) {
             self.check_empty()?;
         }
-        let mut summary = json!({
-            "revision": self.revision,
-            "keys": keys,
-            "entries": planned.entries,
-            "leases": planned.leases,
-        });
+        let mut summary = RestoreSummary {
+            revision: Some(self.revision),
+            keys: Some(keys),
+            entries: Some(planned.entries),
+            leases: Some(planned.leases),
+            ..RestoreSummary::default()
+        };
         let (prefix, saved_offset) = (self.prefix(), planned.sequence_offset);
         // Check the target before the metadata, whose warnings would otherwise precede this error.
         let floor = self.known.map_or(0, revision_floor);
@@ -94,14 +95,14 @@ impl Restoration<'_> {
         }
         let is_full = metadata.as_ref().is_some_and(MetadataRestore::is_supported);
         let (floor, age) = self.gaps(is_full).await;
-        let begun = send_begin(&endpoints, &json!({ "above": floor, "prefix": prefix })).await;
-        summary["revisions_from"] = begun.map_err(|error| self.refused(error))?;
+        let begun = send_begin(&endpoints, floor, &prefix, false).await;
+        summary.revisions_from = Some(begun.map_err(|error| self.refused(error))?);
         let shares_record = is_unfinished(cluster, &prefix).await;
         let recorded = RecordedRestore {
             cluster,
             prefix: &prefix,
             replaces_history: self.known.is_some(),
-            next_step: &self.next_step(summary["auth_enabled"] == true),
+            next_step: &self.next_step(summary.auth_enabled == Some(true)),
         };
         let written = recorded.run(async |progress| {
             let gaps = (floor, saved_offset, age.filter(|_| !self.keep_sequences));
@@ -119,7 +120,7 @@ impl Restoration<'_> {
             };
             let is_clean = clear(&remote, &prefix).await;
             progress.is_clean = is_clean && (progress.has_run || !shares_record);
-            Err(self.failure(&error, is_clean, summary["auth_enabled"] == true))
+            Err(self.failure(&error, is_clean, summary.auth_enabled == Some(true)))
         });
         written.await?;
         Ok(summary)
@@ -140,7 +141,7 @@ impl Restoration<'_> {
         &self,
         endpoints: &Endpoints,
         planned: Restored,
-        summary: &mut Value,
+        summary: &mut RestoreSummary,
     ) -> Result<Option<MetadataRestore>, Fatal> {
         if self.known.is_none() {
             return Ok(None);
@@ -249,9 +250,8 @@ pub async fn begin(
     endpoints: &Endpoints,
     known: Option<u64>,
     prefix: &str,
-) -> Result<Value, endpoints::Error> {
-    let body = json!({ "above": known.map_or(0, revision_floor), "prefix": prefix });
-    send_begin(endpoints, &body).await
+) -> Result<u64, endpoints::Error> {
+    send_begin(endpoints, known.map_or(0, revision_floor), prefix, false).await
 }
 
 /// Performs the checks of [`begin`] and changes nothing.
@@ -259,9 +259,8 @@ async fn check_target(
     endpoints: &Endpoints,
     floor: u64,
     prefix: &str,
-) -> Result<Value, endpoints::Error> {
-    let body = json!({ "above": floor, "prefix": prefix, "dry_run": true });
-    match send_begin(endpoints, &body).await {
+) -> Result<u64, endpoints::Error> {
+    match send_begin(endpoints, floor, prefix, true).await {
         // A node of an earlier release rejects the `dry_run` field. A request without revisions to skip changes nothing
         // either.
         Err(error) if error.code() == Some("malformed_json") => {
@@ -271,10 +270,20 @@ async fn check_target(
     }
 }
 
-async fn send_begin(endpoints: &Endpoints, body: &Value) -> Result<Value, endpoints::Error> {
-    let begin = post("/v1/restore/begin?timeout=60", body).repeatable();
-    let begin = begin.wait(Duration::from_secs(60));
-    Ok(endpoints.send_for_json(&begin).await?["revision"].take())
+async fn send_begin(
+    endpoints: &Endpoints,
+    above: u64,
+    prefix: &str,
+    dry_run: bool,
+) -> Result<u64, endpoints::Error> {
+    let begin = RestoreBegin {
+        above,
+        prefix: prefix.to_owned(),
+        dry_run,
+    };
+    let request = post("/v1/restore/begin?timeout=60", body(&begin)).repeatable();
+    let request = request.wait(Duration::from_secs(60));
+    Ok(endpoints.send_for::<RestoreBegun>(&request).await?.revision)
 }
 
 /// Deletes the keys that a failed restore has written, and returns whether that succeeded.
@@ -287,9 +296,6 @@ async fn clear(remote: &Remote, prefix: &str) -> bool {
 
 /// Whether another run with this prefix may be unfinished. Below format level 13, both runs then share one record.
 async fn is_unfinished(cluster: &Cluster, prefix: &str) -> bool {
-    let Ok(listed) = abandon(cluster, prefix, true).await else {
-        return true;
-    };
-    let prefixes = listed["prefixes"].as_array();
-    prefixes.is_none_or(|prefixes| prefixes.contains(&json!(prefix)))
+    let listed = abandon::<RestoreStateChanged>(cluster, prefix, true).await;
+    listed.map_or(true, |listed| listed.prefixes.iter().any(|it| it == prefix))
 }

@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use caucus_backup::{Chain, Inventory, KeySelection, PointInTime, RestorePoint};
+use serde_json::value::RawValue;
 
 use super::existing::{open_existing, warn_of_unreadable};
 use super::keys::KeyringArgs;
@@ -103,7 +104,8 @@ impl RestoreArgs {
 
 pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
     let Some(place) = args.place.as_deref().filter(|_| !args.abandon) else {
-        let abandoned = abandon(&args.target.cluster, &args.prefix, args.dry_run).await?;
+        let abandoned: Box<RawValue> =
+            abandon(&args.target.cluster, &args.prefix, args.dry_run).await?;
         return args.target.output.print(&abandoned);
     };
     let when = args.when()?;
@@ -148,14 +150,12 @@ pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
         let id = &link.id;
         notice!("warning: the manifest of {id} is not authenticated: an earlier release wrote it");
     }
-    done["backup"] = last.id.clone().into();
-    done["backups"] = chain.links().iter().map(|link| link.id.clone()).collect();
-    done["cluster"] = last.cluster.clone().into();
-    done["time"] = last.time().into();
-    if let Some(point) = chain.point_in_time() {
-        done["to_time"] = time_of(point).into();
-    }
-    args.target.output.print(&done)
+    done.backup = Some(last.id.clone());
+    done.backups = Some(chain.links().iter().map(|link| link.id.clone()).collect());
+    done.cluster = Some(last.cluster.clone());
+    done.time = Some(last.time());
+    done.to_time = chain.point_in_time().map(time_of);
+    done.print(args.target.output)
 }
 
 fn warn_of_shortfall(chain: &Chain) {

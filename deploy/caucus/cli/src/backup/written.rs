@@ -9,11 +9,14 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
 use caucus_api::backup::{ANY_REVISION, Entry, Kind};
 use caucus_api::znode;
-use serde_json::{Value, json};
+use caucus_http_types::backup::RestoredEntries;
+use caucus_http_types::batch::{Batch, BatchDelete, BatchDone, BatchOperation};
+use caucus_http_types::kv::{self, Page};
+use caucus_http_types::txn::{Is, Txn, TxnCompare, TxnDone, TxnOperation, TxnSpan};
 
 use crate::endpoints::Endpoints;
 use crate::kv::encoded;
-use crate::request::{Query, get, post};
+use crate::request::{Query, body, get, post};
 
 /// The keys per page of a removal. A page of the longest keys fits into one request.
 const PAGE_KEYS: usize = 250;
@@ -102,8 +105,8 @@ impl WrittenKeys {
     }
 
     /// Records a response, and keeps the entries that must be sent again.
-    pub(super) fn record(&self, entries: &mut Vec<Entry>, response: &Value) {
-        let Some(applied) = response["applied"].as_array() else {
+    pub(super) fn record(&self, entries: &mut Vec<Entry>, response: &RestoredEntries) {
+        let Some(applied) = &response.applied else {
             // A node of an earlier release has ignored the guards, and reports no revisions.
             for mut entry in entries.drain(..) {
                 self.update(&mut entry, |own, _| own.revision = ANY_REVISION);
@@ -111,11 +114,10 @@ impl WrittenKeys {
             return;
         };
         for result in applied {
-            let index = result["index"].as_u64();
-            if let Some(entry) = index.and_then(|index| entries.get_mut(index as usize)) {
+            if let Some(entry) = entries.get_mut(result.index as usize) {
                 self.update(entry, |own, _| {
-                    own.revision = result["revision"].as_u64().unwrap_or(0);
-                    own.is_shared |= result["existed"] == true;
+                    own.revision = result.revision;
+                    own.is_shared |= result.existed;
                     own.is_pending = false;
                 });
                 entry.kind = None;
@@ -143,14 +145,10 @@ impl WrittenKeys {
         let (mut cursor, mut is_clean) = (None::<String>, true);
         loop {
             let request = get(Query(path.clone()).with("cursor", cursor.as_ref()).0);
-            let page = endpoints.send_for_json(&request).await.ok()?;
+            let page: Page = endpoints.send_for(&request).await.ok()?;
             let mut deletes = Vec::new();
-            for item in page["items"].as_array()? {
-                let key = match item["key"].as_str() {
-                    Some(key) => key.as_bytes().to_vec(),
-                    None => BASE64_STANDARD.decode(item["key64"].as_str()?).ok()?,
-                };
-                let revision = item["revision"].as_u64()?;
+            for item in &page.items {
+                let (key, revision) = (item.key.bytes()?, item.revision);
                 let owns = self.owns(&key, revision);
                 if let Some(root) = znode::root_of(&key) {
                     let tree = trees.entry(root.to_vec()).or_default();
@@ -158,15 +156,18 @@ impl WrittenKeys {
                     tree.has_own |= owns != Some(false);
                     tree.has_others |= owns != Some(true) && !is_implicit(root, &key, item);
                 } else if owns == Some(true) {
-                    let key = BASE64_STANDARD.encode(key);
-                    deletes.push(json!({ "delete": { "key64": key, "if_revision": revision } }));
+                    deletes.push(BatchOperation::Delete(BatchDelete {
+                        key: None,
+                        key64: Some(BASE64_STANDARD.encode(key).into()),
+                        if_revision: Some(revision),
+                    }));
                 } else {
                     is_clean &= owns.is_some();
                 }
             }
             is_clean &= deletes.is_empty() || delete_keys(endpoints, deletes).await?;
-            match page["cursor"].as_str() {
-                Some(next) => cursor = Some(next.to_owned()),
+            match page.cursor {
+                Some(next) => cursor = Some(next),
                 None => break,
             }
         }
@@ -181,37 +182,52 @@ impl WrittenKeys {
 }
 
 /// Whether a record of a tree holds no data of a client.
-fn is_implicit(root: &[u8], key: &[u8], item: &Value) -> bool {
+fn is_implicit(root: &[u8], key: &[u8], item: &kv::Record) -> bool {
     let is_built_in = |path: &&str| znode::key(root, path.as_bytes()) == key;
     key.ends_with(b"/")
         || znode::is_journal(key)
-        || (item["version"] == 1 && BUILT_IN.iter().any(is_built_in))
+        || (item.version == 1 && BUILT_IN.iter().any(is_built_in))
 }
 
-async fn delete_keys(endpoints: &Endpoints, deletes: Vec<Value>) -> Option<bool> {
-    let request = post("/v1/batch", json!({ "operations": deletes })).repeatable();
-    let done = endpoints.send_for_json(&request).await.ok()?;
-    let mut codes = done["results"]
-        .as_array()?
-        .iter()
-        .filter_map(|result| result["error"]["code"].as_str());
+async fn delete_keys(endpoints: &Endpoints, operations: Vec<BatchOperation<'_>>) -> Option<bool> {
+    let request = post("/v1/batch", body(&Batch { operations })).repeatable();
+    let done: BatchDone = endpoints.send_for(&request).await.ok()?;
+    let errors = done.results.iter().filter_map(|it| it.error.as_ref());
+    let mut codes = errors.map(|error| error.code.as_str());
     Some(codes.all(|code| matches!(code, "condition_failed" | "key_not_found")))
 }
 
 /// Deletes a tree that has not changed since a revision. The deletion of a part would corrupt the rest.
 async fn delete_tree(endpoints: &Endpoints, root: &[u8], revision: u64) -> Option<bool> {
     let root = std::str::from_utf8(root).ok()?;
-    let txn = json!({
-        "if": [{ "prefix": root, "is": "<", "revision": revision + 1 }],
-        "then": [{ "delete": { "prefix": root } }],
-    });
-    let request = post("/v1/txn", txn).repeatable();
-    endpoints.send_for_json(&request).await.ok()?["succeeded"].as_bool()
+    let is_unchanged = TxnCompare {
+        prefix: Some(root.into()),
+        is: Some(Is::Less),
+        revision: Some((revision + 1).try_into().ok()?),
+        ..TxnCompare::default()
+    };
+    let tree = TxnSpan {
+        prefix: Some(root.into()),
+        ..TxnSpan::default()
+    };
+    let txn = Txn {
+        compares: vec![is_unchanged],
+        ..Txn::of(TxnOperation::Delete(tree))
+    };
+    let request = post("/v1/txn", body(&txn)).repeatable();
+    Some(
+        endpoints
+            .send_for::<TxnDone>(&request)
+            .await
+            .ok()?
+            .succeeded,
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use caucus_api::shard::{Item, Record};
+    use serde_json::json;
 
     use super::*;
 
@@ -251,14 +267,14 @@ mod tests {
             { "index": 0, "revision": 5, "existed": false },
             { "index": 2, "revision": 5, "existed": true },
         ] });
-        written.record(&mut entries, &applied);
+        written.record(&mut entries, &serde_json::from_value(applied).unwrap());
         assert_eq!(entries, [put("b")]);
         let owners = [b"a", b"b", b"c", b"d"].map(|key| written.owns(key, 5));
         assert_eq!(owners, [Some(true), None, None, Some(false)]);
         assert_eq!(written.owns(b"a", 6), Some(false));
 
         // A node of an earlier release answers.
-        written.record(&mut entries, &json!({ "entries": 1 }));
+        written.record(&mut entries, &RestoredEntries::default());
         assert!(entries.is_empty() && written.owns(b"b", 7).is_none());
         let mut again = [put("a"), put("b"), put("d")];
         written.request(&mut again);

@@ -3,16 +3,18 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use serde_json::Value;
+use caucus_http_types::Json;
+use caucus_http_types::activity::{ClusterEvents, MissingNode};
+use serde_json::value::RawValue;
 
 use super::is_unknown_route;
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Ask, Endpoints};
+use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::{OutputFormat, print_bytes};
 use crate::request::{Query, get};
-use crate::terminal::{self, Screen, Tone, escape_line, items, plain, units};
+use crate::terminal::{self, Screen, Tone, escape_line, units};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The overlap of consecutive polls, which covers clock skew and briefly unreachable nodes.
@@ -61,6 +63,25 @@ impl EventsArgs {
     }
 }
 
+/// A response, with the verbatim JSON that the output passes on.
+struct EventPage {
+    parsed: ClusterEvents,
+    json: Box<RawValue>,
+    /// The JSON of each event.
+    events: Vec<Json>,
+}
+
+impl EventPage {
+    async fn fetch(endpoints: &Endpoints, request: &Ask) -> Result<EventPage, Error> {
+        let body = endpoints.send(request).await?;
+        Ok(EventPage {
+            parsed: endpoints.read(&body)?,
+            json: endpoints.read(&body)?,
+            events: endpoints.read::<ClusterEvents<Json>>(&body)?.events,
+        })
+    }
+}
+
 /// The position in the timeline.
 #[derive(Default)]
 struct EventCursor {
@@ -72,13 +93,14 @@ struct EventCursor {
 }
 
 impl EventCursor {
-    /// Returns the unseen events of a response, oldest first.
-    fn advance<'a>(&mut self, page: &'a Value) -> Vec<&'a Value> {
-        let events = items(&page["events"]).iter().rev();
+    /// Returns the indexes of the unseen events of a response, oldest first.
+    fn advance(&mut self, page: &ClusterEvents) -> Vec<usize> {
+        let events = page.events.iter().enumerate().rev();
         let unseen = events
-            .filter(|it| self.seen.insert(plain(&it["id"]), time_ms(it)).is_none())
+            .filter(|(_, it)| self.seen.insert(it.id.clone(), it.time_ms).is_none())
+            .map(|(index, _)| index)
             .collect();
-        self.since_ms = self.since_ms.max(time_ms(page).saturating_sub(OVERLAP_MS));
+        self.since_ms = self.since_ms.max(page.time_ms.saturating_sub(OVERLAP_MS));
         self.seen.retain(|_, time_ms| *time_ms >= self.since_ms);
         unseen
     }
@@ -91,19 +113,10 @@ impl EventCursor {
     }
 }
 
-fn time_ms(value: &Value) -> u64 {
-    value["time_ms"].as_u64().unwrap_or(0)
-}
-
-fn missing_nodes(page: &Value) -> Vec<String> {
-    let warning = |it: &Value| {
-        format!(
-            "events of node {} may be missing ({})",
-            it["node"],
-            plain(&it["reason"])
-        )
-    };
-    items(&page["missing"]).iter().map(warning).collect()
+fn missing_nodes(page: &ClusterEvents) -> Vec<String> {
+    let warning =
+        |it: &MissingNode| format!("events of node {} may be missing ({})", it.node, it.reason);
+    page.missing.iter().map(warning).collect()
 }
 
 pub(crate) async fn run(args: EventsArgs) -> Result<(), Fatal> {
@@ -121,27 +134,27 @@ async fn print_events(args: EventsArgs) -> Result<(), Fatal> {
         since_ms,
         ..EventCursor::default()
     };
-    cursor.warn(missing_nodes(&page));
+    cursor.warn(missing_nodes(&page.parsed));
     if output != OutputFormat::Table && !args.follow {
-        return output.print(&page);
+        return output.print(&page.json);
     }
-    let events = cursor.advance(&page);
-    for event in &events[events.len().saturating_sub(args.limit.into())..] {
-        print(event, output)?;
+    let events = cursor.advance(&page.parsed);
+    for index in &events[events.len().saturating_sub(args.limit.into())..] {
+        print(&page, *index, output)?;
     }
     if args.follow {
         follow(&args, &endpoints, cursor).await
     } else if events.is_empty() {
         terminal::say("No events match.")
-    } else if page["more"] == true {
+    } else if page.parsed.more {
         terminal::say("A higher --limit shows older events.")
     } else {
         Ok(())
     }
 }
 
-async fn first_page(endpoints: &Endpoints, request: &Ask) -> Result<Value, Fatal> {
-    match endpoints.send_for_json(request).await {
+async fn first_page(endpoints: &Endpoints, request: &Ask) -> Result<EventPage, Fatal> {
+    match EventPage::fetch(endpoints, request).await {
         Err(error) if is_unknown_route(&error) => Err(Fatal::failed(
             "the endpoints run an earlier release, which records no events; upgrade them first",
         )),
@@ -156,20 +169,17 @@ async fn follow(
 ) -> Result<(), Fatal> {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        match endpoints
-            .send_for_json(&args.request(cursor.since_ms).fail_fast())
-            .await
-        {
+        match EventPage::fetch(endpoints, &args.request(cursor.since_ms).fail_fast()).await {
             Ok(page) => {
-                let mut warnings = missing_nodes(&page);
-                if page["more"] == true {
+                let mut warnings = missing_nodes(&page.parsed);
+                if page.parsed.more {
                     warnings.push(format!(
                         "more than {EVENTS_MAX} recent events match, so some may be skipped"
                     ));
                 }
                 cursor.warn(warnings);
-                for event in cursor.advance(&page) {
-                    print(event, args.target.output)?;
+                for index in cursor.advance(&page.parsed) {
+                    print(&page, index, args.target.output)?;
                 }
             }
             Err(error) if error.is_retryable() || is_unknown_route(&error) => {
@@ -183,14 +193,19 @@ async fn follow(
     }
 }
 
-fn print(event: &Value, output: OutputFormat) -> Result<(), Fatal> {
+fn print(page: &EventPage, index: usize, output: OutputFormat) -> Result<(), Fatal> {
     if output != OutputFormat::Table {
-        return output
-            .print_message(&serde_json::value::to_raw_value(event).map_err(Fatal::failed)?);
+        return output.print_message(page.events[index].0.as_deref().unwrap_or(RawValue::NULL));
     }
-    let time = units::timestamp(time_ms(event));
-    let [severity, category, kind, message] =
-        ["severity", "category", "kind", "message"].map(|name| escape_line(&plain(&event[name])));
+    let event = &page.parsed.events[index];
+    let time = units::timestamp(event.time_ms);
+    let texts = [
+        event.severity.as_str(),
+        &event.category,
+        &event.kind,
+        &event.message,
+    ];
+    let [severity, category, kind, message] = texts.map(escape_line);
     if !output.is_terminal_view() {
         return print_bytes(format!("{time}\t{severity}\t{kind}\t{message}\n").as_bytes());
     }
@@ -203,7 +218,7 @@ fn print(event: &Value, output: OutputFormat) -> Result<(), Fatal> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use caucus_http_types::activity::ClusterEvent;
 
     use super::*;
 
@@ -211,12 +226,18 @@ mod tests {
     fn each_event_is_returned_once_even_if_it_arrives_late() {
         let mut cursor = EventCursor::default();
         let mut poll = |now: u64, times: &[u64]| -> Vec<u64> {
-            let events: Value = times
-                .iter()
-                .map(|time| json!({"id": time, "time_ms": time}))
-                .collect();
-            let page = json!({"time_ms": now, "events": events});
-            cursor.advance(&page).into_iter().map(time_ms).collect()
+            let event = |time: &u64| ClusterEvent {
+                id: time.to_string(),
+                time_ms: *time,
+                ..ClusterEvent::default()
+            };
+            let page = ClusterEvents {
+                events: times.iter().map(event).collect(),
+                time_ms: now,
+                ..ClusterEvents::default()
+            };
+            let unseen = cursor.advance(&page);
+            unseen.into_iter().map(|index| times[index]).collect()
         };
         assert_eq!(poll(30, &[30, 10]), [10, 30]);
         assert_eq!(poll(OVERLAP_MS + 30, &[40, 30, 20, 10]), [20, 40]);

@@ -3,16 +3,19 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use caucus_http_types::cluster::{Cluster, ClusterStatus, SafeToStop, StopReservationRequest};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{POLL_INTERVAL, table};
+use super::table::{self, field};
+use super::{POLL_INTERVAL, parsed};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
 use crate::output::{OutputFormat, print_bytes};
-use crate::request::{get, post};
-use crate::terminal::{items, plain, progress};
+use crate::request::{body, get, post};
+use crate::terminal::progress;
 use crate::{notice, views};
 
 /// Options that repeat a check until it passes.
@@ -27,13 +30,14 @@ pub struct WaitArgs {
 }
 
 impl WaitArgs {
-    /// Repeats a request, and returns the first response that passes, or the last one when the wait ends.
-    pub(super) async fn poll(
+    /// Repeats a request, and returns the first response that passes, or the last one when the wait ends. The
+    /// result has the parsed response and its JSON.
+    pub(super) async fn poll<T: DeserializeOwned>(
         &self,
         target: &ClientArgs,
         request: &Ask,
-        passes: impl Fn(&Value) -> bool,
-    ) -> Result<Value, Fatal> {
+        passes: impl Fn(&T) -> bool,
+    ) -> Result<(T, Value), Fatal> {
         let endpoints = target.cluster.connect()?;
         let timeout = self.wait_timeout;
         let request = &match self.wait {
@@ -45,9 +49,12 @@ impl WaitArgs {
             .wait
             .then(|| progress::spinner("waiting for the check to pass"));
         loop {
-            let response = endpoints.send_for_json(request).await;
+            let response = match endpoints.send_for_json(request).await {
+                Ok(json) => Ok((parsed(&json)?, json)),
+                Err(error) => Err(error),
+            };
             let may_change = match &response {
-                Ok(response) => !passes(response),
+                Ok((response, _)) => !passes(response),
                 Err(error) => error.is_retryable(),
             };
             if !may_change || !self.wait || timeout.is_some_and(|t| begun.elapsed() >= t) {
@@ -59,26 +66,25 @@ impl WaitArgs {
 }
 
 pub(super) async fn status(target: &ClientArgs, wait: &WaitArgs) -> Result<(), Fatal> {
-    let is_healthy = |cluster: &Value| cluster["status"] == "healthy";
-    let cluster = wait.poll(target, &get("/v1/cluster"), is_healthy).await?;
+    let is_healthy = |cluster: &Cluster| cluster.status == ClusterStatus::Healthy;
+    let (cluster, json) = wait.poll(target, &get("/v1/cluster"), is_healthy).await?;
     match target.output {
-        form if form.is_terminal_view() => form.print(&cluster)?,
+        form if form.is_terminal_view() => form.print(&json)?,
         OutputFormat::Table => {
             print_bytes(table::status_text(&cluster).as_bytes())?;
             // Scripts rely on the lines of the standard output.
-            for warning in items(&cluster["warnings"]) {
-                crate::notice!("warning: {}", plain(&warning["problem"]));
+            for warning in &cluster.warnings {
+                notice!("warning: {}", warning.problem);
             }
-            if let Some(line) = views::follow_summary(&cluster) {
-                notice!("{line}");
+            if let Some(follow) = &cluster.follow {
+                notice!("{}", views::follow_summary(follow));
             }
         }
         form @ (OutputFormat::Json | OutputFormat::Yaml) => {
-            let fields = ["status", "problems", "warnings", "tolerates", "epoch"];
-            let fields = fields.map(|name| (name.to_owned(), cluster[name].clone()));
-            let optional = ["follow", "watch_lag"]
-                .into_iter()
-                .filter_map(|name| Some((name.to_owned(), cluster.get(name)?.clone())));
+            let fields = field!(Cluster: status, problems, warnings, tolerates, epoch);
+            let fields = fields.map(|name| (name, json[name].clone()));
+            let optional = field!(Cluster: follow, watch_lag).into_iter();
+            let optional = optional.filter_map(|name| Some((name, json.get(name)?.clone())));
             form.print(&Value::from_iter(fields.into_iter().chain(optional)))?;
         }
     }
@@ -91,24 +97,29 @@ pub(super) async fn safe_to_stop(
     target: &ClientArgs,
     wait: &WaitArgs,
 ) -> Result<(), Fatal> {
-    let is_safe = |verdict: &Value| verdict["safe"] == true;
     let path = format!("/v1/nodes/{node}/safe-to-stop");
     let request = match reserve {
         None => get(path),
-        Some(seconds) => post(path, json!({ "seconds": seconds })).repeatable(),
+        Some(seconds) => {
+            // The server names the limit.
+            let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
+            post(path, body(&StopReservationRequest { seconds })).repeatable()
+        }
     };
-    let verdict = wait.poll(target, &request, is_safe).await?;
+    let (verdict, json) = wait
+        .poll(target, &request, |it: &SafeToStop| it.safe)
+        .await?;
     match target.output {
         OutputFormat::Table if !target.output.is_terminal_view() => {
-            let not = if is_safe(&verdict) { "" } else { "not " };
+            let not = if verdict.safe { "" } else { "not " };
             let mut text = format!("node {node} is {not}safe to stop\n");
-            for reason in items(&verdict["reasons"]).iter().filter_map(Value::as_str) {
+            for reason in &verdict.reasons {
                 // Writing to a string cannot fail.
                 let _ = writeln!(text, "  {reason}");
             }
             print_bytes(text.as_bytes())?;
         }
-        form => form.print(&verdict)?,
+        form => form.print(&json)?,
     }
-    is_safe(&verdict).then_some(()).ok_or(Fatal::silent(1))
+    verdict.safe.then_some(()).ok_or(Fatal::silent(1))
 }

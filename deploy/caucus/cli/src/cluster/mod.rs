@@ -2,7 +2,7 @@
 
 pub mod events;
 mod health;
-mod names;
+pub(crate) mod names;
 mod outcome;
 mod progress;
 pub mod rebalance;
@@ -13,23 +13,29 @@ pub mod route;
 pub mod split;
 mod table;
 pub mod top;
-mod verify;
+pub(crate) mod verify;
 
 use std::time::Duration;
 
+use caucus_http_types::cluster::{
+    Cluster, Group, GroupsAdd, LeadTransfer, Node, NodeReplace, ReplicaMove, ReplicationChange,
+};
+use caucus_http_types::rebalance::{Rebalance, RebalancePlan};
 use clap::{Subcommand, ValueEnum};
 use hyper::Method;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::client_args::ClientArgs;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::output::OutputFormat;
-use crate::request::{delete, get, post};
+use crate::request::{body, delete, get, post};
 use crate::targeted::Targeted;
-use crate::terminal::{self, items, units};
+use crate::terminal::{self, units};
 
 use self::health::WaitArgs;
+use self::names::WithNames;
 use self::progress::{MoveProgressBar, copy_progress};
 pub use self::ring::{Ring, Vnode};
 pub(crate) use self::ring::{ring, vnode};
@@ -249,22 +255,28 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
 }
 
 async fn set_replication(args: &Args, factor: u32) -> Result<(), Fatal> {
-    let request = post("/v1/cluster/replication", json!({ "factor": factor }));
+    let request = post(
+        "/v1/cluster/replication",
+        body(&ReplicationChange { factor }),
+    );
     print_response(&args.target, &request.repeatable()).await?;
     if !args.wait.wait {
         return Ok(());
     }
-    let is_done = |it: &Value| it["replication"] == json!({ "factor": factor, "resizing": [] });
-    // A plan has the placement leader's epoch. A node with an older map may not have learned of this change yet.
-    let plan = args.target.fetch(&get("/v1/rebalance/plan")).await;
-    let epoch = plan.map_or(None, |plan| plan["epoch"].as_u64());
-    let other_factor = |it: &Value| {
-        let current = it["replication"]["factor"].as_u64()?;
-        (it["epoch"].as_u64()? >= epoch? && current != u64::from(factor)).then_some(current)
+    let is_done = |it: &Cluster| {
+        let replication = it.replication.as_ref();
+        replication.is_some_and(|it| it.factor == Some(factor) && it.resizing.is_empty())
     };
-    let has_ended = |it: &Value| is_done(it) || other_factor(it).is_some();
+    // A plan has the placement leader's epoch. A node with an older map may not have learned of this change yet.
+    let plan = fetch::<RebalancePlan>(&args.target, "/v1/rebalance/plan").await;
+    let epoch = plan.ok().map(|plan| plan.epoch);
+    let other_factor = |it: &Cluster| {
+        let current = it.replication.as_ref()?.factor?;
+        (it.epoch >= epoch? && current != factor).then_some(current)
+    };
+    let has_ended = |it: &Cluster| is_done(it) || other_factor(it).is_some();
     let request = get("/v1/cluster");
-    let cluster = args.wait.poll(&args.target, &request, has_ended).await?;
+    let (cluster, _) = args.wait.poll(&args.target, &request, has_ended).await?;
     match other_factor(&cluster) {
         Some(other) => Err(Fatal::failed(format!(
             "the change was superseded: the replication factor is now {other}"
@@ -297,7 +309,7 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
         }
         NodeCommand::Replace { change, with, wait } => {
             let request = change.request(Method::POST, "/replace");
-            let request = request.body(json!({ "with": with }).to_string());
+            let request = request.body(body(&NodeReplace { with }));
             print_response(&change.target, &request.repeatable()).await?;
             if !wait {
                 return Ok(());
@@ -347,7 +359,7 @@ impl NodeChangeArgs {
 
     /// Waits until the node has no replicas or no longer exists.
     async fn emptied(&self) -> Result<(), Fatal> {
-        let left = async |endpoints: &Endpoints, nodes: &Value| {
+        let left = async |endpoints: &Endpoints, nodes: &Vec<Node>| {
             outcome::check_drain(endpoints, nodes, self.node).await
         };
         poll_with_requests("replicas", &self.target, outcome::NODES, left).await
@@ -360,49 +372,60 @@ fn unexpected_response(path: &str) -> Fatal {
     ))
 }
 
+/// Parses a response that the command also prints unchanged.
+fn parsed<T: DeserializeOwned>(response: &Value) -> Result<T, Fatal> {
+    T::deserialize(response).map_err(|error| Fatal::failed(format!("unexpected response: {error}")))
+}
+
+async fn fetch<T: DeserializeOwned>(target: &ClientArgs, path: &str) -> Result<T, Fatal> {
+    Ok(target.cluster.connect()?.send_for(&get(path)).await?)
+}
+
 /// Returns the endpoint in use, unless its cluster map may be older than that of the placement leader.
 async fn current_endpoint(endpoints: &Endpoints) -> Option<usize> {
-    let mut epochs = Vec::new();
-    for path in ["/v1/rebalance/plan", outcome::STATUS] {
-        match endpoints.send_for_json(&get(path)).await {
-            Ok(response) => epochs.push(response["epoch"].as_u64()),
-            Err(error) if error.is_retryable() => return None,
-            // No later attempt could compare the epochs either.
-            Err(_) => break,
-        }
-    }
-    epochs.is_sorted().then(|| endpoints.in_use())
+    let compared = async {
+        let plan: RebalancePlan = endpoints.send_for(&get("/v1/rebalance/plan")).await?;
+        let status: Rebalance = endpoints.send_for(&get(outcome::STATUS)).await?;
+        Ok::<_, Error>(plan.epoch <= status.epoch)
+    };
+    // After a permanent error, no later attempt could compare the epochs either.
+    let is_current = compared.await.unwrap_or_else(|error| !error.is_retryable());
+    is_current.then(|| endpoints.in_use())
 }
 
 /// Polls `path` until `left` returns 0, and shows a progress bar labelled `what` on a terminal. An error of `left` counts
 /// only from an up-to-date node, because an operation looks cancelled to a node that has not learned of it yet.
-async fn poll(
+async fn poll<T: DeserializeOwned>(
     what: &'static str,
     target: &ClientArgs,
     path: &str,
-    mut left: impl FnMut(&Value) -> Result<u64, Fatal>,
+    mut left: impl FnMut(&T) -> Result<u64, Fatal>,
 ) -> Result<(), Fatal> {
-    let left = async |_: &Endpoints, response: &Value| left(response);
+    let left = async |_: &Endpoints, response: &T| left(response);
     poll_with_requests(what, target, path, left).await
 }
 
 /// Like [`poll`], for a function `left` that sends further requests.
-async fn poll_with_requests(
+async fn poll_with_requests<T: DeserializeOwned>(
     what: &'static str,
     target: &ClientArgs,
     path: &str,
-    mut left: impl AsyncFnMut(&Endpoints, &Value) -> Result<u64, Fatal>,
+    mut left: impl AsyncFnMut(&Endpoints, &T) -> Result<u64, Fatal>,
 ) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
     let mut progress = MoveProgressBar::of(what);
     let begun = tokio::time::Instant::now();
     let mut current = None;
+    let unexpected = |_| unexpected_response(path);
     loop {
         match endpoints.send_for_json(&get(path)).await {
-            Ok(shown) => match left(&endpoints, &shown).await {
+            Ok(shown) => match left(&endpoints, &T::deserialize(&shown).map_err(unexpected)?).await
+            {
                 Ok(0) => break,
-                Ok(left) if path == outcome::STATUS => progress.show(left, &shown["progress"]),
-                Ok(left) => progress.show(left, &copy_progress(&endpoints).await),
+                Ok(left) if path == outcome::STATUS => {
+                    progress.show(left, parsed::<Rebalance>(&shown)?.progress)
+                }
+                Ok(left) => progress.show(left, copy_progress(&endpoints).await),
                 Err(failure) if current == Some(endpoints.in_use()) => return Err(failure),
                 Err(_) => current = current_endpoint(&endpoints).await,
             },
@@ -425,22 +448,23 @@ pub(crate) async fn group(Targeted(command, target): Targeted<GroupCommand>) -> 
         GroupCommand::Show { group } => print(target, format!("/v1/groups/{group}")).await,
         GroupCommand::TransferLeader { group, to } => {
             let path = format!("/v1/groups/{group}/transfer-leader");
-            let request = match to {
-                Some(to) => post(path, json!({ "to": to })).repeatable(),
+            let request = post(path, body(&LeadTransfer { to }));
+            match to {
+                Some(_) => print_response(&target, &request.repeatable()).await,
                 // A retry would move the leadership again, possibly back to its first node.
-                None => post(path, json!({})),
-            };
-            print_response(&target, &request).await
+                None => print_response(&target, &request).await,
+            }
         }
         GroupCommand::MoveReplica {
             group,
             from,
             to,
             wait,
-        } => change_replicas(&target, group, &json!({ "from": from, "to": to }), wait).await,
+        } => change_replicas(&target, group, Some(from), Some(to), wait).await,
         GroupCommand::Add { count } => {
             // The request is not idempotent: a retry would add the groups twice.
-            print_response(&target, &post("/v1/groups", json!({ "count": count }))).await
+            let request = post("/v1/groups", body(&GroupsAdd { count: Some(count) }));
+            print_response(&target, &request).await
         }
         GroupCommand::Remove { group, undo, wait } => {
             let how = if undo { "?undo" } else { "" };
@@ -459,35 +483,32 @@ pub(crate) async fn group(Targeted(command, target): Targeted<GroupCommand>) -> 
         GroupCommand::Verify(args) => verify::run(args, &target).await,
         GroupCommand::Recover(args) => recover::run(args, &target).await,
         GroupCommand::AddReplica(ReplicaArgs { group, on, wait }) => {
-            change_replicas(&target, group, &json!({ "to": on }), wait).await
+            change_replicas(&target, group, None, Some(on), wait).await
         }
         GroupCommand::RemoveReplica(ReplicaArgs { group, on, wait }) => {
-            change_replicas(&target, group, &json!({ "from": on }), wait).await
+            change_replicas(&target, group, Some(on), None, wait).await
         }
     }
 }
 
-/// Changes the replicas of a group. `wanted` names the destination node (`to`), the source node (`from`), or both.
+/// Removes a group's replica from one node, adds a replica on another node, or both.
 async fn change_replicas(
     target: &ClientArgs,
     group: u32,
-    wanted: &Value,
+    from: Option<u32>,
+    to: Option<u32>,
     wait: bool,
 ) -> Result<(), Fatal> {
     let path = format!("/v1/groups/{group}/move-replica");
-    print_response(target, &post(path, wanted).repeatable()).await?;
+    let request = post(path, body(&ReplicaMove { from, to }));
+    print_response(target, &request.repeatable()).await?;
     if !wait {
         return Ok(());
     }
     let path = format!("/v1/groups/{group}");
-    let left = |group: &Value| {
-        let is_on = |node: &Value| {
-            items(&group["replicas"])
-                .iter()
-                .any(|it| it["node"] == *node)
-        };
-        let has_come = wanted.get("to").is_none_or(is_on);
-        let has_gone = wanted.get("from").is_none_or(|from| !is_on(from));
+    let left = |group: &Group| {
+        let is_on = |node: u32| group.replicas.iter().any(|it| it.node == node);
+        let (has_come, has_gone) = (to.is_none_or(is_on), !from.is_some_and(is_on));
         outcome::left_to_change(group, &path, has_come && has_gone)
     };
     poll("replicas", target, &path, left).await
@@ -503,18 +524,19 @@ async fn print_nodes(target: ClientArgs, path: String) -> Result<(), Fatal> {
         return print(target, path).await;
     }
     let (endpoints, request) = (target.cluster.connect()?, get(path));
-    let mut response = endpoints.send_for_json(&request).await?;
-    names::add(&mut response, &names::fetch(&endpoints).await);
-    target.output.print(&response)
+    let response = endpoints.send_for_json(&request).await?;
+    let names = names::fetch(&endpoints).await;
+    target.output.print(&WithNames { response, names })
 }
 
 async fn list_groups(target: ClientArgs) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
     let mut groups = endpoints.send_for_json(&get("/v1/groups")).await?;
     if target.output.is_terminal_view()
+        && let Some(groups) = groups.as_array_mut()
         && let Ok(placement) = endpoints.send_for_json(&get("/v1/groups/0")).await
     {
-        groups = [&[placement], items(&groups)].concat().into();
+        groups.insert(0, placement);
     }
     show(groups, target.output)
 }

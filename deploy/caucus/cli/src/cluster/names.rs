@@ -1,31 +1,27 @@
-//! Adds the display names of nodes to a terminal view.
+//! The display names of nodes, for a terminal view.
 
 use std::time::Duration;
 
-use serde_json::Value;
+use caucus_http_types::activity::{NodeName, NodeNames};
+use serde::{Deserialize, Serialize};
 
 use crate::endpoints::Endpoints;
 use crate::request::get;
-use crate::terminal::items;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the names, or null: an earlier release has none, and a view is useful without them.
-pub(super) async fn fetch(endpoints: &Endpoints) -> Value {
-    let request = get("/v1/node-names");
-    let response = tokio::time::timeout(TIMEOUT, endpoints.send_for_json(&request)).await;
-    response.ok().and_then(Result::ok).unwrap_or_default()
+/// A response that describes nodes, and the names of the nodes.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct WithNames<T> {
+    pub(crate) response: T,
+    pub(crate) names: Vec<NodeName>,
 }
 
-/// Sets the field `name` in a node, a list of nodes, or the nodes of a cluster.
-pub(super) fn add(response: &mut Value, names: &Value) {
-    if let Some(nodes) = response.get_mut("nodes") {
-        add(nodes, names);
-    } else if let Some(nodes) = response.as_array_mut() {
-        nodes.iter_mut().for_each(|node| add(node, names));
-    } else if let Some(id) = response.get("node")
-        && let Some(named) = items(&names["nodes"]).iter().find(|it| it["node"] == *id)
-    {
-        response["name"] = named["name"].clone();
+/// Returns no names after an error: an earlier release has none, and a view is useful without them.
+pub(super) async fn fetch(endpoints: &Endpoints) -> Vec<NodeName> {
+    let request = get("/v1/node-names");
+    match tokio::time::timeout(TIMEOUT, endpoints.send_for(&request)).await {
+        Ok(Ok(NodeNames { nodes })) => nodes,
+        Ok(Err(_)) | Err(_) => Vec::new(),
     }
 }

@@ -1,7 +1,7 @@
 //! The progress bar for commands that wait for replicas or vnodes to move.
 
+use caucus_http_types::rebalance::{Rebalance, RebalanceProgress};
 use indicatif::ProgressBar;
-use serde_json::Value;
 
 use super::outcome::STATUS;
 use crate::endpoints::Endpoints;
@@ -21,7 +21,7 @@ impl MoveProgressBar {
     }
 
     /// Updates the bar with the number of remaining items, and with the result of [`copy_progress`].
-    pub(super) fn show(&mut self, left: u64, copies: &Value) {
+    pub(super) fn show(&mut self, left: u64, copies: Option<RebalanceProgress>) {
         let bar = self.bar.get_or_insert_with(|| {
             let what = self.what;
             let template = format!("{{spinner}} {{bar:20}} {{pos}}/{{len}} {what}, {{msg}}");
@@ -31,27 +31,29 @@ impl MoveProgressBar {
         let all = bar.length().unwrap_or(0).max(left);
         bar.set_length(all);
         bar.set_position(all - left);
-        let message = describe_copies(copies).unwrap_or_else(|| describe_times(bar));
+        let message = copies
+            .as_ref()
+            .map_or_else(|| describe_times(bar), describe_copies);
         bar.set_message(message);
     }
 }
 
-/// Returns the cluster's progress in bytes. It is null without a terminal, and if the cluster does not report it.
-pub(super) async fn copy_progress(endpoints: &Endpoints) -> Value {
+/// Returns the cluster's progress in bytes, or `None` without a terminal and if the cluster does not report it.
+pub(super) async fn copy_progress(endpoints: &Endpoints) -> Option<RebalanceProgress> {
     if !stderr_is_active() {
-        return Value::Null;
+        return None;
     }
-    let status = endpoints.send_for_json(&get(STATUS)).await;
-    status.map_or(Value::Null, |it| it["progress"].clone())
+    let status: Rebalance = endpoints.send_for(&get(STATUS)).await.ok()?;
+    status.progress
 }
 
-fn describe_copies(copies: &Value) -> Option<String> {
-    let copied = units::bytes(copies["copied_bytes"].as_f64()?);
-    let left = units::bytes(copies["remaining_bytes"].as_f64()?);
-    Some(match copies["remaining_seconds"].as_u64() {
+fn describe_copies(copies: &RebalanceProgress) -> String {
+    let copied = units::bytes(copies.copied_bytes as f64);
+    let left = units::bytes(copies.remaining_bytes as f64);
+    match copies.remaining_seconds {
         Some(time) => format!("{copied} copied, {left} and {} left", units::duration(time)),
         None => format!("{copied} copied, {left} left"),
-    })
+    }
 }
 
 /// Estimates the remaining time from the completed items.
@@ -70,13 +72,17 @@ mod tests {
     #[test]
     fn bar_shows_the_bytes_and_the_time_that_the_cluster_reports() {
         let mut progress = MoveProgressBar::of("changes");
-        let mut copies = serde_json::json!({"copied_bytes": 1024, "remaining_bytes": 2048});
         for (seconds, expected) in [
             (None, "1.0 KiB copied, 2.0 KiB left"),
             (Some(90), "1.0 KiB copied, 2.0 KiB and 1m30s left"),
         ] {
-            copies["remaining_seconds"] = serde_json::json!(seconds);
-            progress.show(1, &copies);
+            let copies = RebalanceProgress {
+                bytes_per_s: 0,
+                copied_bytes: 1024,
+                remaining_bytes: 2048,
+                remaining_seconds: seconds,
+            };
+            progress.show(1, Some(copies));
             assert_eq!(progress.bar.as_ref().unwrap().message(), expected);
         }
     }
@@ -85,7 +91,7 @@ mod tests {
     fn bar_counts_completed_items() {
         let mut progress = MoveProgressBar::of("replicas");
         for (left, expected) in [(3, (0, 3)), (1, (2, 3)), (4, (0, 4)), (2, (2, 4))] {
-            progress.show(left, &Value::Null);
+            progress.show(left, None);
             let bar = progress
                 .bar
                 .as_ref()

@@ -2,18 +2,22 @@
 
 use std::path::{Path, PathBuf};
 
+use caucus_http_types::rebalance::{
+    self as wire, Applied, PlanOrigin, PlanStatus, PlanStep, PlanToApply,
+};
+use caucus_http_types::ring::Vnode;
 use clap::ValueEnum;
 use hyper::Method;
+use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
-use super::{outcome, print_response, show};
+use super::{outcome, parsed, print_response, show};
 use crate::client_args::ClientArgs;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::OutputFormat;
-use crate::request::get;
-use crate::terminal::items;
+use crate::request::{body, get};
 use crate::text;
 
 /// Options of `caucus rebalance`.
@@ -55,6 +59,19 @@ pub enum RebalanceAction {
     Abort,
 }
 
+/// The plan of a file.
+struct SavedPlan {
+    plan: PlanToApply,
+    /// The body to send, which keeps the fields that this release does not know.
+    json: String,
+}
+
+/// The output if the response was lost: the ID of the plan that has started.
+#[derive(Serialize)]
+struct StartedPlan {
+    plan: u64,
+}
+
 pub(crate) async fn rebalance(args: Rebalance) -> Result<(), Fatal> {
     let is_apply = args.what == RebalanceAction::Apply;
     if !is_apply && (args.plan.is_some() || args.wait) {
@@ -80,22 +97,23 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
     let target = &args.target;
     let mut saved = args.plan.as_deref().map(read).transpose()?;
     let endpoints = target.cluster.connect()?;
-    let history = match endpoints.send_for_json(&get(outcome::HISTORY)).await {
+    let history: Option<Vec<PlanStatus>> = match endpoints.send_for(&get(outcome::HISTORY)).await {
         Ok(history) => Some(history),
         Err(error) if error.is_retryable() => return Err(error.into()),
         // An earlier release has no history, and the user may lack the permission to read it.
         Err(_) => None,
     };
-    if let (Some(plan), true) = (&mut saved, args.undo) {
-        let now = endpoints.send_for_json(&get(outcome::STATUS)).await?;
-        let vnodes = endpoints.send_for_json(&get("/v1/vnodes")).await?;
-        reverse(plan, &now["epoch"], &vnodes);
+    if let (Some(saved), true) = (&mut saved, args.undo) {
+        let (status, vnodes) = placement(&endpoints).await?;
+        saved.plan = reverse(&saved.plan, status.epoch, &vnodes);
+        saved.json = body(&saved.plan);
     }
-    let has_replica_moves = saved.iter().any(|it| !items(&it["replicas"]).is_empty());
-    let response = start(&endpoints, saved.as_ref(), history.as_ref()).await?;
-    show(response.clone(), target.output)?;
-    let has_steps = response["steps"].is_array();
-    if has_replica_moves && has_steps && items(&response["replicas"]).is_empty() {
+    let has_replica_moves = saved.iter().any(|it| !it.plan.replicas.is_empty());
+    let response = start(&endpoints, saved.as_ref(), history.as_deref()).await?;
+    let applied: Applied = parsed(&response)?;
+    show(response, target.output)?;
+    // Only a `StartedPlan` lacks the epoch, and it does not show the changes.
+    if has_replica_moves && applied.epoch != 0 && applied.replicas.is_empty() {
         notice!("no replicas move: that requires an unedited plan from format level 13");
     }
     if let (Some(file), false, OutputFormat::Table) = (&args.plan, args.undo, target.output) {
@@ -105,21 +123,21 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
         );
     }
     match args.wait {
-        true => outcome::wait(target, &response, items(&response["steps"])).await,
+        true => outcome::wait_for_plan(target, &applied).await,
         false => Ok(()),
     }
 }
 
-/// Starts a saved plan or a new one. If the outcome is unknown and a matching plan has started since the `history`, the result has
-/// only that plan's ID.
+/// Starts a saved plan or a new one. If the outcome is unknown and a matching plan has started since the `history`, the result is
+/// a [`StartedPlan`].
 async fn start(
     endpoints: &Endpoints,
-    saved: Option<&Value>,
-    history: Option<&Value>,
+    saved: Option<&SavedPlan>,
+    history: Option<&[PlanStatus]>,
 ) -> Result<Value, Fatal> {
     let mut request = Ask::new(Method::POST, "/v1/rebalance/apply".to_owned());
-    if let Some(plan) = saved {
-        request = request.body(plan.to_string());
+    if let Some(saved) = saved {
+        request = request.body(saved.json.clone());
     }
     let error = match endpoints.send_for_json(&request).await {
         Ok(response) => return Ok(response),
@@ -127,17 +145,17 @@ async fn start(
     };
     if has_unknown_outcome(&error)
         && let Some(before) = history
-        && let Ok(after) = endpoints.send_for_json(&get(outcome::HISTORY)).await
+        && let Ok(after) = endpoints.send_for::<Vec<_>>(&get(outcome::HISTORY)).await
         && let Some(id) = last_applied(&after)
         && Some(id) > last_applied(before)
     {
         let is_match = match saved {
-            Some(plan) => has_started(endpoints, plan).await.unwrap_or(false),
+            Some(saved) => has_started(endpoints, &saved.plan).await.unwrap_or(false),
             None => true,
         };
         if is_match {
             notice!("the response was lost, but the history shows that plan {id} has started");
-            return Ok(serde_json::json!({ "plan": id }));
+            return serde_json::to_value(StartedPlan { plan: id }).map_err(Fatal::failed);
         }
         notice!("plan {id} has started, but it may be another plan: check `caucus rebalance`");
     }
@@ -156,25 +174,29 @@ fn has_unknown_outcome(error: &Error) -> bool {
 }
 
 /// Whether the state of the cluster agrees with the start of a saved plan. The history does not show who has applied a plan.
-async fn has_started(endpoints: &Endpoints, plan: &Value) -> Result<bool, Error> {
-    let steps = items(&plan["steps"]);
-    if steps.is_empty() {
+async fn has_started(endpoints: &Endpoints, plan: &PlanToApply) -> Result<bool, Error> {
+    if plan.steps().is_empty() {
         // A plan without changes has no record in the history.
-        let others = ["replicas", "new_groups", "removed_groups", "range_moves"];
-        return Ok(others.iter().any(|name| !items(&plan[*name]).is_empty()));
+        let groups = plan.new_groups.len() + plan.removed_groups.len();
+        return Ok(groups + plan.replicas.len() + plan.range_moves.len() > 0);
     }
-    let status = endpoints.send_for_json(&get(outcome::STATUS)).await?;
-    let vnodes = endpoints.send_for_json(&get("/v1/vnodes")).await?;
-    let is_accepted = |step: &Value| outcome::is_accepted(step, &status, &vnodes);
-    Ok(steps.iter().all(is_accepted))
+    let (status, vnodes) = placement(endpoints).await?;
+    let is_accepted = |step| outcome::is_accepted(step, &status, &vnodes);
+    Ok(plan.steps().iter().all(is_accepted))
 }
 
-fn last_applied(history: &Value) -> Option<u64> {
-    let applied = items(history).iter().filter(|it| it["origin"] == "apply");
-    applied.filter_map(|it| it["plan"].as_u64()).max()
+/// Returns the status of rebalancing, and the owners of the vnodes.
+async fn placement(endpoints: &Endpoints) -> Result<(wire::Rebalance, Vec<Vnode>), Error> {
+    let status = endpoints.send_for(&get(outcome::STATUS)).await?;
+    Ok((status, endpoints.send_for(&get(outcome::VNODES)).await?))
 }
 
-fn read(file: &Path) -> Result<Value, Fatal> {
+fn last_applied(history: &[PlanStatus]) -> Option<u64> {
+    let applied = history.iter().filter(|it| it.origin == PlanOrigin::Apply);
+    applied.map(|it| it.plan).max()
+}
+
+fn read(file: &Path) -> Result<SavedPlan, Fatal> {
     parse(&text::read(file)?).map_err(|why| {
         let file = text::name(file);
         Fatal::setup(format!(
@@ -183,30 +205,31 @@ fn read(file: &Path) -> Result<Value, Fatal> {
     })
 }
 
-fn parse(text: &str) -> Result<Value, String> {
-    let plan: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    match plan["steps"]
-        .as_array()
-        .map(|steps| steps.iter().all(Value::is_object))
-    {
-        Some(true) => Ok(plan),
-        Some(false) => Err("each step must be an object".to_owned()),
-        None => Err("the list `steps` is missing".to_owned()),
-    }
+fn parse(text: &str) -> Result<SavedPlan, String> {
+    let json: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let plan = json.is_object().then(|| PlanToApply::deserialize(&json));
+    let plan = plan.transpose().map_err(|error| error.to_string())?;
+    let plan = plan.filter(|plan| plan.steps.is_some());
+    Ok(SavedPlan {
+        plan: plan.ok_or("the list `steps` is missing")?,
+        json: json.to_string(),
+    })
 }
 
 /// Inverts a plan, keeping only the vnodes that have reached their destination. `vnodes` lists the current owners.
-fn reverse(plan: &mut Value, epoch: &Value, vnodes: &Value) {
-    *plan = serde_json::json!({ "epoch": epoch, "steps": plan["steps"] });
-    for step in plan["steps"].as_array_mut().into_iter().flatten() {
-        let (from, to) = (step["from"].take(), step["to"].take());
-        if let Some(moved) = step["vnodes"].as_array_mut() {
-            moved.retain(|vnode| outcome::owner(vnodes, vnode) == Some(&to));
+fn reverse(plan: &PlanToApply, epoch: u64, vnodes: &[Vnode]) -> PlanToApply {
+    let steps = plan.steps().iter().map(|step| {
+        let has_moved = |vnode: &u32| outcome::owner(vnodes, *vnode) == Some(step.to);
+        PlanStep {
+            from: step.to,
+            to: step.from,
+            vnodes: step.vnodes.iter().copied().filter(has_moved).collect(),
         }
-        (step["from"], step["to"]) = (to, from);
-    }
-    if let Some(steps) = plan["steps"].as_array_mut() {
-        steps.retain(|step| step["vnodes"] != Value::Array(Vec::new()));
+    });
+    PlanToApply {
+        epoch,
+        steps: Some(steps.filter(|step| !step.vnodes.is_empty()).collect()),
+        ..PlanToApply::default()
     }
 }
 
@@ -218,13 +241,15 @@ mod tests {
 
     #[test]
     fn an_invalid_plan_is_refused_with_its_cause() {
-        assert_eq!(parse(r#"{"steps": []}"#), Ok(json!({"steps": []})));
-        let refusal = |text| parse(text).unwrap_err();
+        let saved = parse(r#"{"steps": [], "unknown": 1}"#).unwrap();
+        assert_eq!(saved.json, r#"{"steps":[],"unknown":1}"#);
+        let refusal = |text| parse(text).err().unwrap();
         assert_eq!(
             refusal("{\"steps\": [],\n}"),
             "trailing comma at line 2 column 1"
         );
-        assert_eq!(refusal(r#"{"steps": [1]}"#), "each step must be an object");
+        assert_eq!(refusal(r#"{"steps": [{}]}"#), "missing field `from`");
+        assert_eq!(refusal("{}"), "the list `steps` is missing");
         assert_eq!(refusal("[]"), "the list `steps` is missing");
     }
 
@@ -233,8 +258,9 @@ mod tests {
         let mut plan = json!({"epoch": 7, "steps": [{"from": 1, "to": 4, "vnodes": [0, 1]}]});
         let vnodes = json!([{"vnode": 0, "group": 4}, {"vnode": 1, "group": 1}]);
         plan["replicas"] = json!([{"group": 1, "from": 2, "to": 4}]);
-        reverse(&mut plan, &json!(9), &vnodes);
+        let vnodes: Vec<Vnode> = serde_json::from_value(vnodes).unwrap();
+        let plan = reverse(&parse(&plan.to_string()).unwrap().plan, 9, &vnodes);
         let back = json!({"epoch": 9, "steps": [{"from": 4, "to": 1, "vnodes": [0]}]});
-        assert_eq!(plan, back);
+        assert_eq!(json!(plan), back);
     }
 }

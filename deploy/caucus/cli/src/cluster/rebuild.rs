@@ -1,11 +1,11 @@
 //! `caucus group rebuild`.
 
-use serde_json::{Value, json};
+use caucus_http_types::cluster::{Group, ReplicaRebuild};
 
-use super::{outcome, poll, print_response};
+use super::{fetch, outcome, poll, print_response};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
-use crate::request::{get, post};
+use crate::request::{body, post};
 
 /// Options of `caucus group rebuild`.
 #[derive(Debug, clap::Args)]
@@ -28,19 +28,22 @@ pub struct RebuildArgs {
 
 pub(super) async fn run(args: RebuildArgs, target: &ClientArgs) -> Result<(), Fatal> {
     let path = format!("/v1/groups/{}", args.group);
-    let replica_id = |group: &Value| {
-        let mut replicas = group["replicas"].as_array()?.iter();
-        replicas.find(|replica| replica["node"] == args.node)?["replica"].as_u64()
+    let replica_id = |group: &Group| {
+        let found = group.replicas.iter().find(|it| it.node == args.node);
+        found.map(|it| it.replica)
     };
     // The replica's ID makes the request idempotent.
-    let old = replica_id(&target.fetch(&get(path.clone())).await?);
-    let body = json!({ "node": args.node, "replica": old });
-    let request = post(format!("{path}/rebuild"), body);
+    let old = replica_id(&fetch(target, &path).await?);
+    let rebuild = ReplicaRebuild {
+        node: args.node,
+        replica: old,
+    };
+    let request = post(format!("{path}/rebuild"), body(&rebuild));
     print_response(target, &request.repeatable()).await?;
     if !args.wait {
         return Ok(());
     }
-    let left = |group: &Value| {
+    let left = |group: &Group| {
         let is_rebuilt = replica_id(group).is_some_and(|new| Some(new) != old);
         outcome::left_to_change(group, &path, is_rebuilt)
     };

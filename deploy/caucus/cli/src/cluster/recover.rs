@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use caucus_http_types::cluster::{
+    Cluster, GroupRecovery, GroupsRecover, Node, NodeRoles, NodeState, Replica, ReplicaRole,
+};
+use serde_json::Value;
 
-use super::{poll, unexpected_response};
+use super::{fetch, parsed, poll, unexpected_response};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::output::{OutputFormat, print_bytes, print_preview};
-use crate::request::{get, post};
+use crate::request::{body, post};
 use crate::terminal::{progress, prompt};
 
 /// The time that a recovery may take beyond the request timeout.
@@ -39,30 +42,35 @@ pub struct GroupRecoverArgs {
 }
 
 pub(super) async fn run(args: GroupRecoverArgs, target: &ClientArgs) -> Result<(), Fatal> {
-    let request = |body: Value| post("/v1/cluster/recover", body).wait(RECOVERY_TIMEOUT);
-    let planning = request(json!({ "groups": args.groups })).repeatable();
+    let request = |groups, lost_nodes| {
+        let requested = body(&GroupsRecover { groups, lost_nodes });
+        post("/v1/cluster/recover", requested).wait(RECOVERY_TIMEOUT)
+    };
+    let planning = request(args.groups, None).repeatable();
     let inspect = || progress::during("inspecting the replicas", target.fetch(&planning));
-    let plan = inspect().await?;
+    let json = inspect().await?;
+    let plan: GroupRecovery = parsed(&json)?;
     if args.dry_run {
-        return show(&plan, target.output);
+        return show(&json, &plan, target.output);
     }
-    print_preview(&plan, &text(&plan))?;
+    print_preview(&json, &text(&plan))?;
     let refusal = "confirm the recovery with --yes";
     if !args.yes && prompt("Type `yes` to continue:", refusal)? != "yes" {
         return Err(Fatal::failed("nothing was changed"));
     }
     // The prompt has no time limit, and the server checks only the groups and the lost nodes.
-    if !args.yes && selection(&inspect().await?) != selection(&plan) {
+    if !args.yes && selection(&parsed(&inspect().await?)?) != selection(&plan) {
         return Err(Fatal::failed(
             "the plan is outdated: the surviving replicas or the lost nodes have changed; nothing was changed",
         ));
     }
-    let before = target.fetch(&get("/v1/cluster")).await?;
-    let groups: Vec<&Value> = items(&plan["groups"]).map(|it| &it["group"]).collect();
-    let confirmed = json!({ "groups": groups, "lost_nodes": plan["lost_nodes"] });
-    let report = progress::during("recovering", target.fetch(&request(confirmed))).await?;
-    show(&report, target.output)?;
-    if items(&report["disagreements"]).any(|it| it["repaired"] != true) {
+    let before: Cluster = fetch(target, "/v1/cluster").await?;
+    let groups = plan.groups.iter().map(|it| it.group).collect();
+    let confirmed = request(groups, Some(plan.lost_nodes));
+    let json = progress::during("recovering", target.fetch(&confirmed)).await?;
+    let report: GroupRecovery = parsed(&json)?;
+    show(&json, &report, target.output)?;
+    if report.disagreements.iter().any(|it| !it.repaired) {
         return Err(Fatal::failed(
             "the groups have resumed, but some disagreements have no safe repair",
         ));
@@ -70,85 +78,78 @@ pub(super) async fn run(args: GroupRecoverArgs, target: &ClientArgs) -> Result<(
     if !args.wait {
         return Ok(());
     }
-    let left = |it: &Value| {
-        it["groups"]
-            .as_array()
-            .map(|_| missing(it, &before, &report))
-            .ok_or_else(|| unexpected_response("/v1/cluster"))
+    let left = |it: &Cluster| match it.groups.is_empty() {
+        true => Err(unexpected_response("/v1/cluster")),
+        false => Ok(missing(it, &before, &report.lost_nodes)),
     };
     poll("replicas", target, "/v1/cluster", left).await
 }
 
 /// Returns the decisions of a plan: the lost nodes, and the surviving replica of each group.
-fn selection(plan: &Value) -> (&Value, Vec<[&Value; 3]>) {
-    let survivors = items(&plan["groups"]).map(|it| [&it["group"], &it["node"], &it["replica"]]);
-    (&plan["lost_nodes"], survivors.collect())
+fn selection(plan: &GroupRecovery) -> (&[u32], Vec<(u32, u32, u64)>) {
+    let survivors = plan.groups.iter().map(|it| (it.group, it.node, it.replica));
+    (&plan.lost_nodes, survivors.collect())
 }
 
 /// Counts what the repair has yet to do: the lost nodes that still have replicas, and the voters that the groups lack
 /// and that the remaining nodes can host.
-fn missing(cluster: &Value, before: &Value, report: &Value) -> u64 {
-    let is_lost = |node: &&Value| items(&report["lost_nodes"]).any(|id| *id == node["node"]);
-    let lost = items(&cluster["nodes"]).filter(is_lost).count();
-    let hosts = |role: &str| {
-        let nodes = items(&cluster["nodes"]).filter(|node| !is_lost(node));
+fn missing(cluster: &Cluster, before: &Cluster, lost_nodes: &[u32]) -> u64 {
+    let is_lost = |it: &&Node| lost_nodes.contains(&it.node);
+    let lost = cluster.nodes.iter().filter(is_lost).count();
+    let hosts = |has_role: fn(&NodeRoles) -> bool| {
+        let nodes = cluster.nodes.iter().filter(|it| !is_lost(it));
         nodes
-            .filter(|node| node["roles"][role] == true && node["state"] != "draining")
+            .filter(|it| has_role(&it.roles) && it.state != NodeState::Draining)
             .count()
     };
     // An interrupted recovery has already reduced the groups in `before`, so they count only below format level 12.
-    let factor = match cluster["replication"]["factor"].as_u64() {
-        Some(factor) => factor as usize,
-        None => items(&before["groups"]).map(voters).min().unwrap_or(0),
-    };
-    let replication = factor.min(hosts("shard"));
-    let lacks = |group| replication.saturating_sub(voters(group));
-    let data: usize = items(&cluster["groups"]).map(lacks).sum();
-    let placement = match hosts("placement") {
+    let smallest = before.groups.iter().map(|it| voters(&it.replicas)).min();
+    let factor = cluster.replication.as_ref().and_then(|it| it.factor);
+    let factor = factor.map(|it| it as usize).or(smallest).unwrap_or(0);
+    let replication = factor.min(hosts(|it| it.shard));
+    let sizes = cluster.groups.iter().map(|it| voters(&it.replicas));
+    let data: usize = sizes.map(|size| replication.saturating_sub(size)).sum();
+    let placement = match hosts(|it| it.placement) {
         PLACEMENT_VOTERS.. => PLACEMENT_VOTERS,
         _ => 1,
     };
-    (lost + data + placement.saturating_sub(voters(&cluster["placement"]))) as u64
+    (lost + data + placement.saturating_sub(voters(&cluster.placement.replicas))) as u64
 }
 
-fn voters(group: &Value) -> usize {
-    let replicas = items(&group["replicas"]);
-    replicas.filter(|it| it["role"] == "voter").count()
+fn voters(replicas: &[Replica]) -> usize {
+    let is_voter = |it: &&Replica| it.role == ReplicaRole::Voter;
+    replicas.iter().filter(is_voter).count()
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-fn show(report: &Value, form: OutputFormat) -> Result<(), Fatal> {
+fn show(json: &Value, report: &GroupRecovery, form: OutputFormat) -> Result<(), Fatal> {
     match form {
         OutputFormat::Table if !form.is_terminal_view() => print_bytes(text(report).as_bytes()),
-        form => form.print(report),
+        form => form.print(json),
     }
 }
 
-fn listed(list: &Value, max: usize) -> String {
-    let shown: Vec<String> = items(list).take(max).map(Value::to_string).collect();
-    match items(list).count() - shown.len() {
+fn listed<T: ToString>(list: &[T], max: usize) -> String {
+    let shown: Vec<String> = list.iter().take(max).map(T::to_string).collect();
+    match list.len() - shown.len() {
         0 if shown.is_empty() => "none".to_owned(),
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
     }
 }
 
-fn text(report: &Value) -> String {
-    let (title, fenced) = match report["recovered"] == true {
+fn text(report: &GroupRecovery) -> String {
+    let (title, fenced) = match report.recovered {
         true => ("Recovery complete", "now fenced"),
         false => ("Recovery plan", "to be fenced permanently"),
     };
-    let nodes = listed(&report["lost_nodes"], usize::MAX);
+    let nodes = listed(&report.lost_nodes, usize::MAX);
     let mut lines = vec![title.to_owned(), format!("  Lost nodes, {fenced}: {nodes}")];
-    for it in items(&report["groups"]) {
-        let loss = match it["complete_revision"].as_u64() {
+    for it in &report.groups {
+        let loss = match it.complete_revision {
             Some(revision) => format!("Its writes after revision {revision} may be lost."),
             None => "Changes of nodes and users that no running node has seen are lost.".to_owned(),
         };
-        let (group, node) = (&it["group"], &it["node"]);
+        let (group, node) = (it.group, it.node);
         lines.push(format!(
             "  Group {group} continues from node {node}. {loss}"
         ));
@@ -159,31 +160,34 @@ fn text(report: &Value) -> String {
 }
 
 /// Describes the reconciliation, and the cross-group transactions that a recovery leaves partly applied.
-pub(crate) fn recovery_notes(report: &Value) -> Vec<String> {
-    let details = items(&report["disagreements"]).filter_map(|it| it["detail"].as_str());
+pub(crate) fn recovery_notes(report: &GroupRecovery) -> Vec<String> {
+    let details = report.disagreements.iter().map(|it| &it.detail);
     let mut lines: Vec<String> = details
         .map(|it| format!("  Reconciliation: {it}."))
         .collect();
-    let loses_writes = items(&report["groups"]).any(|it| it["complete_revision"].is_u64());
-    let deletes_keys = items(&report["disagreements"]).any(|it| it["state"] == "leases");
-    if report["recovered"] != true && (loses_writes || deletes_keys) {
+    let loses_writes = report
+        .groups
+        .iter()
+        .any(|it| it.complete_revision.is_some());
+    let deletes_keys = report.disagreements.iter().any(|it| it.state == "leases");
+    if !report.recovered && (loses_writes || deletes_keys) {
         let text = "  A lock whose lease is lost can have two holders until its old holder's next keepalive.";
         lines.push(text.to_owned());
     }
     // A reconciliation alone knows nothing about the transactions of an earlier recovery.
-    if items(&report["groups"]).next().is_none() {
+    if report.groups.is_empty() {
         return lines;
     }
-    let partial = &report["partial_transactions"];
-    if items(partial).next().is_some() {
+    let partial = &report.partial_transactions;
+    if !partial.is_empty() {
         let revisions = listed(partial, REVISIONS_SHOWN_MAX);
         lines.push(format!(
             "  The recovered groups lack their part of the transactions at revisions {revisions}."
         ));
     }
-    lines.push(match report["consistent_revision"].as_u64() {
+    lines.push(match report.consistent_revision {
         // A survivor may have applied nothing yet, so this revision is no target for an undo.
-        Some(0) if report["recovered"] != true => {
+        Some(0) if !report.recovered => {
             "  Any cross-group transaction may be partly applied. The final report can narrow this down.".to_owned()
         }
         Some(revision) => format!(
@@ -196,31 +200,33 @@ pub(crate) fn recovery_notes(report: &Value) -> Vec<String> {
 }
 
 /// Describes the replicas that may have better data than the survivors.
-pub(crate) fn set_aside_notes(report: &Value) -> impl Iterator<Item = String> {
-    items(&report["set_aside"]).map(|it| {
-        let (group, node) = (&it["group"], &it["node"]);
-        let reason = it["reason"].as_str().unwrap_or_default().replace('_', " ");
+pub(crate) fn set_aside_notes(report: &GroupRecovery) -> impl Iterator<Item = String> {
+    report.set_aside.iter().map(|it| {
+        let (group, node) = (it.group, it.node);
+        let reason = it.reason.as_str().replace('_', " ");
         format!("  Node {node} sets aside a {reason} replica of group {group}, which may have the lost writes.")
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     /// Returns a cluster whose two groups have this many voters.
-    fn cluster(nodes: std::ops::RangeInclusive<u32>, voters: usize) -> Value {
+    fn cluster(nodes: std::ops::RangeInclusive<u32>, voters: usize) -> Cluster {
         let roles = json!({ "shard": true, "placement": true });
         let nodes: Vec<Value> = nodes
             .map(|id| json!({ "node": id, "roles": roles }))
             .collect();
         let group = json!({ "replicas": vec![json!({ "role": "voter" }); voters] });
-        json!({ "nodes": nodes, "groups": [group], "placement": group })
+        parsed(&json!({ "nodes": nodes, "groups": [group], "placement": group })).unwrap()
     }
 
     #[test]
     fn a_plan_warns_of_two_holders_if_it_can_free_locks() {
-        let warns = |plan: Value| text(&plan).contains("two holders");
+        let warns = |plan: Value| text(&parsed(&plan).unwrap()).contains("two holders");
         assert!(warns(json!({ "groups": [{ "complete_revision": 5 }] })));
         assert!(warns(json!({ "disagreements": [{ "state": "leases" }] })));
         assert!(!warns(json!({ "groups": [{ "group": 0 }] })));
@@ -228,14 +234,15 @@ mod tests {
 
     #[test]
     fn a_plan_advises_no_undo_to_revision_zero() {
-        let plan = text(&json!({ "groups": [{ "group": 1 }], "consistent_revision": 0 }));
+        let plan = json!({ "groups": [{ "group": 1 }], "consistent_revision": 0 });
+        let plan = text(&parsed(&plan).unwrap());
         assert!(plan.contains("may be partly applied") && !plan.contains("undo"));
     }
 
     #[test]
     fn the_wait_ends_when_the_remaining_nodes_have_their_replicas() {
-        let (before, report) = (cluster(1..=7, 5), json!({ "lost_nodes": [1, 2, 3] }));
-        let missing = |nodes, voters| missing(&cluster(nodes, voters), &before, &report);
+        let before = cluster(1..=7, 5);
+        let missing = |nodes, voters| missing(&cluster(nodes, voters), &before, &[1, 2, 3]);
         assert_eq!(missing(3..=7, 4), 1);
         assert_eq!(missing(4..=7, 1), 3 + 2);
         assert_eq!(missing(4..=7, 4), 0);

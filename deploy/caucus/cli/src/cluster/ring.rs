@@ -1,15 +1,15 @@
 //! `caucus vnode` and `caucus ring`: the ownership of the ring.
 
+use caucus_http_types::rebalance::Rebalance;
+use caucus_http_types::ring::VnodesMove;
 use clap::Subcommand;
-use serde_json::{Value, json};
 
-use super::{outcome, poll, print, show, unexpected_response};
+use super::{outcome, parsed, poll, print, show, unexpected_response};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Endpoints;
 use crate::fatal::Fatal;
-use crate::request::{Query, get, post};
+use crate::request::{Query, body, get, post};
 use crate::targeted::Targeted;
-use crate::terminal::items;
 
 /// `caucus vnode`.
 #[derive(Debug, Subcommand)]
@@ -60,12 +60,13 @@ pub(crate) async fn vnode(Targeted(command, target): Targeted<Vnode>) -> Result<
             print(target, path.0).await
         }
         Vnode::Move { vnodes, to, wait } => {
-            let step = json!({ "vnodes": vnodes, "to": to });
-            let request = post("/v1/vnodes/move", step.clone()).repeatable();
+            let moved = VnodesMove { vnodes, to };
+            let request = post("/v1/vnodes/move", body(&moved)).repeatable();
             let response = target.fetch(&request).await?;
-            show(response.clone(), target.output)?;
+            let operated = parsed(&response)?;
+            show(response, target.output)?;
             match wait {
-                true => outcome::wait(&target, &response, &[step]).await,
+                true => outcome::wait_for_move(&target, &operated, &moved).await,
                 false => Ok(()),
             }
         }
@@ -88,36 +89,40 @@ pub(super) async fn emptied(
     group: u32,
 ) -> Result<(), Fatal> {
     // From format level 13, this request also updates the node's map. Otherwise `poll` detects a map that lacks the removal.
-    _ = endpoints.send_for_json(&get(outcome::HISTORY)).await;
-    let epoch = endpoints.send_for_json(&get(outcome::STATUS)).await?["epoch"].as_u64();
-    let left = |status: &Value| left_to_remove(status, group, epoch);
+    _ = endpoints.send(&get(outcome::HISTORY)).await;
+    let current: Rebalance = endpoints.send_for(&get(outcome::STATUS)).await?;
+    let left = |status: &Rebalance| left_to_remove(status, group, current.epoch);
     poll("vnodes", target, outcome::STATUS, left).await
 }
 
 /// Returns 0 once the group is gone, and an error if a map of at least `epoch` keeps the group.
-fn left_to_remove(status: &Value, group: u32, epoch: Option<u64>) -> Result<u64, Fatal> {
-    let groups = status["groups"].as_array();
-    let groups = groups.ok_or_else(|| unexpected_response(outcome::STATUS))?;
-    let is_current = status["epoch"].as_u64() >= epoch;
-    let Some(known) = groups.iter().find(|it| it["group"] == group) else {
+fn left_to_remove(status: &Rebalance, group: u32, epoch: u64) -> Result<u64, Fatal> {
+    if status.groups.is_empty() {
+        return Err(unexpected_response(outcome::STATUS));
+    }
+    let is_current = status.epoch >= epoch;
+    let Some(known) = status.groups.iter().find(|it| it.group == group) else {
         return Ok(u64::from(!is_current));
     };
-    if is_current && !items(&status["emptying"]).contains(&known["group"]) {
+    if is_current && !status.emptying.contains(&group) {
         let why = format!("the removal of group {group} was cancelled");
         return Err(Fatal::failed(why));
     }
-    Ok(known["vnodes"].as_u64().unwrap_or(0).max(1))
+    Ok(known.vnodes.max(1).into())
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn a_cancelled_removal_fails_at_the_first_current_map() {
         let groups = json!([{"group": 1, "vnodes": 9}, {"group": 2, "vnodes": 0}]);
         let status = json!({"epoch": 5, "emptying": [2], "groups": groups});
-        let left = |epoch| [1, 2, 3].map(|it| left_to_remove(&status, it, Some(epoch)).ok());
+        let status: Rebalance = serde_json::from_value(status).unwrap();
+        let left = |epoch| [1, 2, 3].map(|it| left_to_remove(&status, it, epoch).ok());
         assert_eq!(left(5), [None, Some(1), Some(0)]);
         assert_eq!(left(6), [Some(9), Some(1), Some(1)]);
     }

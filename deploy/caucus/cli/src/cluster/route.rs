@@ -1,12 +1,12 @@
 //! `caucus route`: routing rules, which select the part of a key that determines its group.
 
+use caucus_http_types::ring::{RequestedRule, RouteSet};
 use clap::{Subcommand, ValueEnum};
-use serde_json::json;
 
 use super::print_response;
 use crate::fatal::Fatal;
 use crate::kv::encoded;
-use crate::request::{Query, delete, get, put};
+use crate::request::{Query, body, delete, get, put};
 use crate::targeted::Targeted;
 
 /// `caucus route`.
@@ -51,8 +51,7 @@ pub struct RouteChangeArgs {
 }
 
 /// The part of a key that is hashed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Rule {
     /// The first N segments of the path.
     Segments,
@@ -73,11 +72,13 @@ pub(crate) async fn run(Targeted(command, target): Targeted<Route>) -> Result<()
             segments,
             change,
         } => {
-            let mut body = json!({ "rule": rule });
-            if let Some(segments) = segments {
-                body["segments"] = segments.into();
-            }
-            put(change.path(&prefix), body)
+            let rule = match rule {
+                Rule::Segments => RequestedRule::Segments,
+                Rule::Directory => RequestedRule::Directory,
+                Rule::Key => RequestedRule::Key,
+                Rule::Tag => RequestedRule::Tag,
+            };
+            put(change.path(&prefix), body(&RouteSet { rule, segments }))
         }
         Route::Remove { prefix, change } => delete(change.path(&prefix)),
     };

@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
+use caucus_http_types::ring::{
+    ReportedStart, SplitAction, SplitChange, SplitChanged, SplitDirectory, SplitRange, Splits,
+};
 use clap::ValueEnum;
-use serde_json::{Value, json};
 
-use super::{poll, print, show};
+use super::table::field;
+use super::{parsed, poll, print, show, unexpected_response};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
-use crate::request::post;
+use crate::request::{body, post};
 use crate::terminal::progress;
 
 const PATH: &str = "/v1/splits";
@@ -98,39 +101,51 @@ pub struct PinArgs {
 }
 
 pub(crate) async fn split(args: SplitArgs) -> Result<(), Fatal> {
-    let request = match (&args.prefix, args.auto) {
+    let prefix = args.prefix.as_deref();
+    let plain = |action| body(&change(action, prefix));
+    let request = match (prefix, args.auto) {
         (None, None) => return print(args.target, PATH.to_owned()).await,
-        (_, Some(AutoSplits::On)) => post(PATH, json!({ "action": "enable_auto" })),
-        (_, Some(AutoSplits::Off)) => post(PATH, json!({ "action": "disable_auto" })),
-        (Some(prefix), None) if args.release => post(PATH, action("release", prefix)),
-        (Some(prefix), None) if args.at.is_empty() => {
+        (_, Some(AutoSplits::On)) => post(PATH, plain(SplitAction::EnableAuto)),
+        (_, Some(AutoSplits::Off)) => post(PATH, plain(SplitAction::DisableAuto)),
+        (Some(_), None) if args.release => post(PATH, plain(SplitAction::Release)),
+        (Some(_), None) if args.at.is_empty() => {
             let path = format!("{PATH}?timeout={}", SCAN_TIMEOUT.as_secs());
-            post(path, action("split", prefix)).wait(SCAN_TIMEOUT)
+            post(path, plain(SplitAction::Split)).wait(SCAN_TIMEOUT)
         }
-        (Some(prefix), None) => {
-            let body = json!({ "action": "split", "prefix": prefix, "at": args.at, "to": args.to });
-            post(PATH, body)
+        (Some(_), None) => {
+            let mut split = change(SplitAction::Split, prefix);
+            (split.at, split.to) = (Some(args.at), args.to);
+            post(PATH, body(&split))
         }
     };
-    let awaited = args.prefix.as_deref().filter(|_| args.wait);
-    send(&args.target, request, awaited, None).await
+    send(&args.target, request, prefix.filter(|_| args.wait), None).await
 }
 
 pub(crate) async fn merge(args: MergeArgs) -> Result<(), Fatal> {
-    let request = post(PATH, action("merge", &args.prefix));
+    let request = post(PATH, body(&change(SplitAction::Merge, Some(&args.prefix))));
     let awaited = args.wait.then_some(args.prefix.as_str());
     send(&args.target, request, awaited, Some(Vec::new())).await
 }
 
 pub(crate) async fn pin(args: PinArgs) -> Result<(), Fatal> {
-    let verb = if args.undo { "release" } else { "pin" };
-    let request = post(PATH, action(verb, &args.prefix));
+    let action = match args.undo {
+        true => SplitAction::Release,
+        false => SplitAction::Pin,
+    };
+    let request = post(PATH, body(&change(action, Some(&args.prefix))));
     let awaited = args.wait.then_some(args.prefix.as_str());
     send(&args.target, request, awaited, (!args.undo).then(Vec::new)).await
 }
 
-fn action(verb: &str, prefix: &str) -> Value {
-    json!({ "action": verb, "prefix": prefix })
+fn change(action: SplitAction, prefix: Option<&str>) -> SplitChange {
+    SplitChange {
+        action,
+        prefix: prefix.map(str::to_owned),
+        prefix64: None,
+        at: None,
+        at64: None,
+        to: None,
+    }
 }
 
 /// Sends a change and prints the response. Then waits until the directory `awaited` has no keys left to move. `wanted`
@@ -139,32 +154,36 @@ async fn send(
     target: &ClientArgs,
     request: Ask,
     awaited: Option<&str>,
-    wanted: Option<Vec<Value>>,
+    wanted: Option<Vec<ReportedStart>>,
 ) -> Result<(), Fatal> {
     let request = request.repeatable();
     let mut response = progress::during("planning the ranges", target.fetch(&request)).await?;
-    let epoch = response["epoch"].as_u64();
+    let SplitChanged {
+        epoch,
+        target: planned,
+        ..
+    } = parsed(&response)?;
     // Scripts rely on the fields of the output.
-    let planned = response.as_object_mut().and_then(|it| it.remove("target"));
+    if let Some(fields) = response.as_object_mut() {
+        fields.remove(field!(SplitChanged.target));
+    }
     show(response, target.output)?;
     let Some(prefix) = awaited else {
         return Ok(());
     };
     // A user without read permission on the directory cannot compare its ranges.
-    let planned = planned.filter(|ranges| ranges[0]["start"] == prefix);
-    let mut wanted = wanted.or_else(|| planned.as_ref().map(boundaries));
+    let first = ReportedStart::of(prefix.as_bytes());
+    let planned = planned.filter(|ranges| ranges.first().is_some_and(|it| it.start == first));
+    let mut wanted = wanted.or_else(|| planned.as_deref().map(boundaries));
     let mut reached = Vec::new();
-    let left = |splits: &Value| {
-        let directories = crate::terminal::items(&splits["directories"]);
-        let found = directories.iter().find(|it| it["prefix"] == prefix);
-        if wanted.is_none() && splits["epoch"].as_u64() >= epoch {
-            let changing = found.filter(|it| it["changing"] == true);
-            wanted = changing.map(|it| boundaries(&it["target"]));
+    let left = |splits: &Splits| {
+        let found = splits.directories.iter().find(|it| has_prefix(it, prefix));
+        if wanted.is_none() && splits.epoch >= epoch {
+            let changing = found.filter(|it| it.changing);
+            wanted = changing.map(|it| boundaries(&it.target));
         }
-        reached = found
-            .map(|it| boundaries(&it["ranges"]))
-            .unwrap_or_default();
-        ranges_left(splits, prefix, epoch).ok_or_else(|| super::unexpected_response(PATH))
+        reached = found.map(|it| boundaries(&it.ranges)).unwrap_or_default();
+        ranges_left(splits, prefix, epoch).ok_or_else(|| unexpected_response(PATH))
     };
     poll("ranges", target, PATH, left).await?;
     match wanted.is_none_or(|wanted| wanted == reached) {
@@ -175,45 +194,52 @@ async fn send(
     }
 }
 
-/// Returns the keys at which the owner changes.
-fn boundaries(ranges: &Value) -> Vec<Value> {
-    let pairs = crate::terminal::items(ranges).windows(2);
-    let changes = pairs.filter(|pair| pair[0]["group"] != pair[1]["group"]);
-    changes.map(|pair| pair[1]["start"].clone()).collect()
+fn has_prefix(directory: &SplitDirectory, prefix: &str) -> bool {
+    directory.prefix.prefix.as_deref() == Some(prefix)
 }
 
-/// Estimates the number of ranges that must still move. Returns 0 only if the change at `epoch` is complete.
-fn ranges_left(splits: &Value, prefix: &str, epoch: Option<u64>) -> Option<u64> {
-    // The responding node may not have learned of the change yet.
-    if Some(splits["epoch"].as_u64()?) < epoch {
-        return Some(1);
+/// Returns the keys at which the owner changes.
+fn boundaries(ranges: &[SplitRange]) -> Vec<ReportedStart> {
+    let changes = ranges
+        .windows(2)
+        .filter(|pair| pair[0].group != pair[1].group);
+    changes.map(|pair| pair[1].start.clone()).collect()
+}
+
+/// Estimates the number of ranges that must still move. Returns 0 only if the change at `epoch` is complete, and `None`
+/// for a response without an epoch.
+fn ranges_left(splits: &Splits, prefix: &str, epoch: u64) -> Option<u64> {
+    match splits.epoch {
+        0 => return None,
+        // The responding node may not have learned of the change yet.
+        known if known < epoch => return Some(1),
+        _ => {}
     }
-    let directories = splits["directories"].as_array()?;
-    let is_named = directories.iter().any(|it| it["prefix"] == prefix);
+    let mut directories = splits.directories.iter();
+    let is_named = directories.clone().any(|it| has_prefix(it, prefix));
     // For a user without read permission on the directory, any hidden directory can be the awaited one.
     let is_awaited =
-        |it: &Value| it["prefix"] == prefix || !is_named && it["prefix_hidden"] == true;
-    let found = directories
-        .iter()
-        .find(|it| is_awaited(it) && it["changing"] == true);
-    Some(found.map_or(0, |directory| {
-        let ranges = |name: &str| directory[name].as_array().cloned().unwrap_or_default();
-        let (current, target) = (ranges("ranges"), ranges("target"));
-        let added = target.iter().filter(|range| !current.contains(range));
-        let removed = current.iter().filter(|range| !target.contains(range));
+        |it: &SplitDirectory| has_prefix(it, prefix) || !is_named && it.prefix.prefix_hidden;
+    let found = directories.find(|it| is_awaited(it) && it.changing);
+    Some(found.map_or(0, |SplitDirectory { ranges, target, .. }| {
+        let added = target.iter().filter(|range| !ranges.contains(range));
+        let removed = ranges.iter().filter(|range| !target.contains(range));
         added.count().max(removed.count()).max(1) as u64
     }))
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[test]
     fn only_a_change_of_owner_is_a_boundary() {
         let range = |start: &str, group: u32| json!({ "start": start, "group": group });
         let ranges = json!([range("/a/", 1), range("/a/h", 1), range("/a/q", 3)]);
-        assert_eq!(boundaries(&ranges), [json!("/a/q")]);
+        let ranges: Vec<SplitRange> = from_value(ranges).unwrap();
+        assert_eq!(boundaries(&ranges), [ReportedStart::of(b"/a/q")]);
     }
 
     #[test]
@@ -225,6 +251,7 @@ mod tests {
             {"prefix": "/b/", "changing": false, "ranges": [range("/b/", 1)]},
             {"prefix": "/c/", "changing": true, "ranges": [range("/c/", 1)], "target": [range("/c/", 1)]},
         ]});
+        let splits: Splits = from_value(splits).unwrap();
         for (prefix, epoch, left) in [
             ("/a/", 9, 2),
             ("/b/", 9, 0),
@@ -233,15 +260,11 @@ mod tests {
             ("/c/", 9, 1),
             ("/merged/", 9, 0),
         ] {
-            assert_eq!(
-                ranges_left(&splits, prefix, Some(epoch)),
-                Some(left),
-                "{prefix}"
-            );
+            assert_eq!(ranges_left(&splits, prefix, epoch), Some(left), "{prefix}");
         }
         let hidden =
             json!({"epoch": 1, "directories": [{"prefix_hidden": true, "changing": true}]});
-        assert_eq!(ranges_left(&hidden, "/a/", Some(1)), Some(1));
-        assert_eq!(ranges_left(&json!({}), "/a/", None), None);
+        assert_eq!(ranges_left(&from_value(hidden).unwrap(), "/a/", 1), Some(1));
+        assert_eq!(ranges_left(&Splits::default(), "/a/", 0), None);
     }
 }

@@ -1,79 +1,92 @@
 //! Piped output of the operator commands: short table cells, and a paragraph per problem.
 
+use caucus_http_types::cluster::{Cluster, Group, Node, PlacementGroup, Replica};
+use caucus_http_types::rebalance::{
+    Applied, Held, PlannedShare, Rebalance, RebalancePlan, ReplicaStep, Step, VnodeMove,
+};
+use caucus_http_types::ring::{ReportedPrefix, Ring, SplitDirectory, Splits};
 use serde_json::{Value, json};
 
+/// Returns the JSON name of a field, or an array of names, and checks that the type has these fields. Code that must keep a
+/// response's unknown fields uses it to edit the JSON.
+macro_rules! field {
+    ($type:ident.$name:ident) => {{
+        let _ = |it: $type| it.$name;
+        stringify!($name)
+    }};
+    ($type:ident: $($name:ident),+) => {
+        [$(field!($type.$name)),+]
+    };
+}
+pub(super) use field;
+
 /// Formats the cluster's status and a paragraph for each problem.
-pub(super) fn status_text(cluster: &Value) -> String {
-    let text = |value: &Value| value.as_str().unwrap_or("unknown").to_owned();
-    let problems = cluster["problems"].as_array();
-    let problems = problems.into_iter().flatten().map(|problem| {
-        let (what, advice) = (text(&problem["problem"]), text(&problem["advice"]));
-        format!("\n{what}\n  {advice}\n")
-    });
-    format!(
-        "{}\n{}",
-        text(&cluster["status"]),
-        problems.collect::<String>()
-    )
+pub(super) fn status_text(cluster: &Cluster) -> String {
+    let problems = cluster.problems.iter();
+    let problems = problems.map(|it| format!("\n{}\n  {}\n", it.problem, it.advice));
+    match cluster.status.as_str() {
+        "" => "unknown\n".to_owned(),
+        status => format!("{status}\n{}", problems.collect::<String>()),
+    }
 }
 
 /// Shortens a response for a table: replicas become their node IDs, and roles become a list of the enabled ones. Values
 /// of an unexpected shape are left unchanged.
 pub(super) fn shorten(response: &mut Value) {
-    flatten_directories(response, "directories");
-    flatten_directories(response, "splits");
+    flatten_directories(response, field!(Splits.directories));
+    flatten_directories(response, field!(Ring.splits));
     omit_plan_details(response);
     omit_progress(response);
+    let has = |name| response.get(name).is_some();
+    let has_lists = has(field!(Cluster.groups)) || has(field!(RebalancePlan.steps));
     match response {
         Value::Array(items) => items.iter_mut().for_each(shorten_item),
-        _ if response.get("groups").or(response.get("steps")).is_some() => {
-            shorten_cluster(response)
-        }
+        _ if has_lists => shorten_cluster(response),
         _ => {}
     }
 }
 
 /// Keeps the lines and columns that scripts expect of a plan or a move.
 fn omit_plan_details(response: &mut Value) {
-    let omit = |item: &mut Value| {
-        if let Some(fields) = item.as_object_mut() {
-            fields.retain(|name, _| {
-                !["plan", "bytes", "estimated_seconds", "drain", "original"].contains(&&**name)
-            });
-        }
-    };
-    if response.get("steps").or(response.get("plan")).is_some() {
-        list(response, "steps").for_each(omit);
-        list(response, "replicas").for_each(omit);
-        omit(response);
+    let [steps, plan, replicas] = field!(Applied: steps, plan, replicas);
+    if response.get(steps).or(response.get(plan)).is_some() {
+        list(response, steps).for_each(|it| omit(it, &field!(Step: bytes)));
+        list(response, replicas).for_each(|it| omit(it, &field!(ReplicaStep: bytes, drain)));
+        omit(
+            response,
+            &field!(Applied: plan, bytes, estimated_seconds, original),
+        );
     }
 }
 
 /// Keeps the lines and columns that scripts expect of the status of rebalancing.
 fn omit_progress(response: &mut Value) {
-    let omit = |item: &mut Value| {
-        if let Some(fields) = item.as_object_mut() {
-            let omitted = ["progress", "copied_bytes", "remaining_bytes"];
-            fields.retain(|name, _| !omitted.contains(&&**name));
-        }
-    };
-    if response.get("moves").is_some() {
-        list(response, "moves").for_each(omit);
-        list(response, "replica_moves").for_each(omit);
-        omit(response);
+    let [moves, replica_moves] = field!(Rebalance: moves, replica_moves);
+    if response.get(moves).is_some() {
+        let copied = field!(VnodeMove: copied_bytes, remaining_bytes);
+        list(response, moves).for_each(|it| omit(it, &copied));
+        list(response, replica_moves).for_each(|it| omit(it, &copied));
+        omit(response, &field!(Rebalance: progress));
+    }
+}
+
+fn omit(item: &mut Value, names: &[&str]) {
+    if let Some(fields) = item.as_object_mut() {
+        fields.retain(|name, _| !names.contains(&&**name));
     }
 }
 
 /// Moves the ranges of the split directories in the list `name` into one table, and their targets into another.
 fn flatten_directories(response: &mut Value, name: &str) {
-    for (field, table) in [("ranges", "ranges"), ("target", "targets")] {
+    let [ranges, target] = field!(SplitDirectory: ranges, target);
+    for (field, table) in [(ranges, "ranges"), (target, "targets")] {
         let mut rows = Vec::new();
         for directory in list(response, name).filter_map(Value::as_object_mut) {
             let Some(Value::Array(ranges)) = directory.remove(field) else {
                 continue;
             };
             for mut range in ranges.into_iter().filter(Value::is_object) {
-                for prefix in ["prefix", "prefix64", "prefix_hidden"] {
+                for prefix in field!(ReportedPrefix: prefix, prefix64, prefix_hidden) {
                     if let Some(value) = directory.get(prefix) {
                         range[prefix] = value.clone();
                     }
@@ -88,44 +101,43 @@ fn flatten_directories(response: &mut Value, name: &str) {
 }
 
 fn shorten_cluster(cluster: &mut Value) {
-    let placement = cluster.pointer("/placement/replicas").map(places);
+    let placement = &cluster[field!(Cluster.placement)];
+    let placement = placement.get(field!(PlacementGroup.replicas)).map(places);
     if let Some(placement) = placement {
-        cluster["placement"] = placement;
+        cluster[field!(Cluster.placement)] = placement;
         // Further lines and tables would confuse scripts.
         if let Some(fields) = cluster.as_object_mut() {
-            let omitted = ["warnings", "tolerates", "replication", "watch_lag"];
+            let omitted = field!(Cluster: warnings, tolerates, replication, watch_lag);
             fields.retain(|name, _| !omitted.contains(&&**name));
         }
     }
-    list(cluster, "groups").for_each(shorten_item);
-    list(cluster, "nodes").for_each(shorten_item);
-    list(cluster, "steps").for_each(shorten_item);
+    list(cluster, field!(Cluster.groups)).for_each(shorten_item);
+    list(cluster, field!(Cluster.nodes)).for_each(shorten_item);
+    list(cluster, field!(RebalancePlan.steps)).for_each(shorten_item);
 }
 
 /// Shortens one node, group or vnode of a list.
 fn shorten_item(item: &mut Value) {
-    if let Some(replicas) = item
-        .get("replicas")
-        .filter(|all| all.is_array())
-        .map(places)
-    {
-        item["replicas"] = replicas;
+    if let Some(replicas) = item.get_mut(field!(Group.replicas)) {
+        *replicas = places(replicas);
     }
     // A plan's vnode list is long, so show only its length.
-    if let Some(vnodes) = item.get("vnodes").and_then(Value::as_array) {
-        item["vnodes"] = json!(vnodes.len());
+    if let Some(vnodes) = item.get_mut(field!(Step.vnodes))
+        && let Some(count) = vnodes.as_array().map(Vec::len)
+    {
+        *vnodes = count.into();
     }
-    for name in ["arc_share", "planned_share"] {
+    for name in field!(PlannedShare: arc_share, planned_share) {
         if let Some(share) = item.get(name).and_then(Value::as_f64) {
             item[name] = json!(format!("{:.2}%", share * 100.0));
         }
     }
-    if let Some(roles) = item.get("roles").map(had) {
-        item["roles"] = roles;
+    if let Some(roles) = item.get_mut(field!(Node.roles)) {
+        *roles = had(roles);
     }
     // A `skew` column would shift the other columns of `rebalance explain`.
     if let Some(fields) = item.as_object_mut() {
-        fields.remove("skew");
+        fields.remove(field!(Held.skew));
     }
 }
 
@@ -140,7 +152,7 @@ fn places(replicas: &Value) -> Value {
     };
     replicas
         .iter()
-        .map(|replica| replica["node"].clone())
+        .map(|replica| replica[field!(Replica.node)].clone())
         .collect()
 }
 
@@ -211,11 +223,12 @@ mod tests {
     #[test]
     fn status_lists_each_problem_with_its_advice() {
         let problem = json!({"problem": "node 3 has been silent", "advice": "start it again"});
+        let text = |cluster| status_text(&serde_json::from_value(cluster).unwrap());
         let cluster = json!({"status": "degraded", "problems": [problem]});
         let expected = "degraded\n\nnode 3 has been silent\n  start it again\n";
-        assert_eq!(status_text(&cluster), expected);
+        assert_eq!(text(cluster), expected);
         assert_eq!(
-            status_text(&json!({"status": "healthy", "problems": []})),
+            text(json!({"status": "healthy", "problems": []})),
             "healthy\n"
         );
     }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
 use super::file::{ContextFile, SavedContext};
 use crate::access::first_line;
@@ -191,18 +191,32 @@ fn warn_of_override() {
     }
 }
 
-fn listing(file: &ContextFile) -> Value {
+/// A row of `caucus context list`, without the secrets.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListedContext {
+    cacert: Option<PathBuf>,
+    cert: Option<PathBuf>,
+    pub(crate) current: bool,
+    pub(crate) endpoints: Vec<String>,
+    has_password: bool,
+    key: Option<PathBuf>,
+    pub(crate) name: String,
+    pub(crate) user: Option<String>,
+}
+
+fn listing(file: &ContextFile) -> Vec<ListedContext> {
     let rows = file.contexts.iter().map(|(name, context)| {
-        json!({
-            "name": name,
-            "current": file.current.as_ref() == Some(name),
-            "endpoints": context.endpoints.iter().map(|url| redact(url)).collect::<Value>(),
-            "user": context.user.as_ref().and_then(|user| user.split(':').next()),
-            "has_password": context.password.is_some(),
-            "cacert": context.cacert,
-            "cert": context.cert,
-            "key": context.key,
-        })
+        let user = context.user.as_ref().and_then(|it| it.split(':').next());
+        ListedContext {
+            cacert: context.cacert.clone(),
+            cert: context.cert.clone(),
+            current: file.current.as_ref() == Some(name),
+            endpoints: Vec::from_iter(context.endpoints.iter().map(|url| redact(url))),
+            has_password: context.password.is_some(),
+            key: context.key.clone(),
+            name: name.clone(),
+            user: user.map(str::to_owned),
+        }
     });
     rows.collect()
 }

@@ -5,5 +5,6 @@ mod edit;
 mod file;
 mod selection;
 
+pub(crate) use command::ListedContext;
 pub use command::{Command, run};
 pub use selection::ContextSelection;

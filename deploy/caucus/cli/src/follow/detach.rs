@@ -19,6 +19,6 @@ pub(super) async fn run(is_confirmed: bool, target: &ClientArgs) -> Result<(), F
         confirm(&endpoints, &before, "confirm the change with --yes").await?;
     }
     let detaching = take_over(&endpoints, post("/v1/follow/detach", ""));
-    let status = progress::during("detaching", detaching).await?;
-    target.output.print(&status)
+    let (_, json) = progress::during("detaching", detaching).await?;
+    target.output.print(&json)
 }

@@ -7,9 +7,11 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::BytesMut;
 use caucus_api::shard::SourceChange;
 use caucus_api::standby::ChangeFrame;
+use caucus_http_types::Key;
+use caucus_http_types::follow::{FollowPhase, FollowStatus};
 use http_body_util::BodyExt as _;
+use serde::Serialize;
 use serde_json::value::to_raw_value;
-use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::client_args::ClientArgs;
@@ -21,20 +23,36 @@ use crate::request::get;
 /// The time after which a stream without progress counts as broken.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
+/// A line of the JSON output.
+#[derive(Serialize)]
+struct LostWrite<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<&'a str>,
+    #[serde(flatten)]
+    key: Key,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
+    revision: u64,
+    r#type: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value64: Option<String>,
+}
+
 /// Prints each change above the last revision that both clusters share, and warns of the accounts that differ.
 pub(super) async fn run(target: &ClientArgs) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
-    let status = endpoints.send_for_json(&get("/v1/follow")).await?;
-    let phase: String = endpoints.field(&status, "phase")?;
-    if phase != "deposed" {
+    let status: FollowStatus = endpoints.send_for(&get("/v1/follow")).await?;
+    let phase = &status.phase;
+    if *phase != FollowPhase::Deposed {
         return Err(Fatal::failed(format!(
             "this cluster's phase is {phase}: only a former primary that a forced promotion has deposed has lost writes"
         )));
     }
     // Programs replay the standard output, so it has only keys.
     super::print_warnings(&status);
-    let after = status["diverged_at"].as_u64().unwrap_or(0);
-    let until: u64 = endpoints.field(&status, "revision")?;
+    let (after, until) = (status.diverged_at.unwrap_or(0), status.revision);
     let mut count = 0;
     if after < until {
         let request = get(format!("/v1/standby/changes?after={after}"));
@@ -99,42 +117,38 @@ fn incomplete(why: String) -> Fatal {
     Fatal::failed(format!("the list is incomplete: {why}; repeat the command"))
 }
 
-/// Sets a field to the bytes as text, or the field with the suffix `64` to their base64.
-fn set_bytes(object: &mut Value, field: &str, bytes: &[u8]) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => object[field] = text.into(),
-        Err(_) => object[format!("{field}64")] = BASE64_STANDARD.encode(bytes).into(),
-    }
-}
-
 fn line(change: &SourceChange, output: OutputFormat) -> String {
-    let raw = |value: &Value| to_raw_value(value).expect("a JSON value serializes");
     let (revision, record) = (change.revision, change.record.as_ref());
-    let kind = record.map_or("delete", |_| "put");
+    let (kind, key) = (record.map_or("delete", |_| "put"), Key::of(&change.key));
     if output == OutputFormat::Table {
-        let key = match std::str::from_utf8(&change.key) {
-            Ok(key) => cell(&raw(&key.into())),
-            Err(_) => format!("base64:{}", BASE64_STANDARD.encode(&change.key)),
+        let key = match &key.key {
+            Some(key) => cell(&to_raw_value(key).expect("a string serializes")),
+            None => key.to_string(),
         };
         return format!("{revision}\t{kind}\t{key}\n");
     }
-    let mut object = json!({ "revision": revision, "type": kind });
-    set_bytes(&mut object, "key", &change.key);
-    if let Some(record) = record {
-        set_bytes(&mut object, "value", &record.value);
-        if !record.content_type.is_empty() {
-            object["content_type"] = record.content_type.as_str().into();
-        }
-        if record.lease != 0 {
-            object["lease"] = format!("{:x}", record.lease).into();
-        }
-    }
-    output.message(&raw(&object))
+    let value = record.and_then(|it| std::str::from_utf8(&it.value).ok());
+    let binary = record.filter(|_| value.is_none());
+    let write = LostWrite {
+        content_type: record
+            .map(|it| &*it.content_type)
+            .filter(|it| !it.is_empty()),
+        key,
+        lease: record
+            .filter(|it| it.lease != 0)
+            .map(|it| format!("{:x}", it.lease)),
+        revision,
+        r#type: kind,
+        value,
+        value64: binary.map(|it| BASE64_STANDARD.encode(&it.value)),
+    };
+    output.message(&to_raw_value(&write).expect("the line has only string keys"))
 }
 
 #[cfg(test)]
 mod tests {
     use caucus_api::shard::Record;
+    use serde_json::{Value, json};
 
     use super::*;
 

@@ -8,10 +8,14 @@ mod verify;
 
 use std::time::Duration;
 
+use caucus_http_types::follow::{FollowStatus, FollowedKind};
+use serde_json::value::RawValue;
+
 use self::promote::PromoteArgs;
 use self::start::FollowSourceArgs;
+pub(crate) use self::verify::Comparison;
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
+use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::request::{get, post};
 use crate::targeted::Targeted;
@@ -75,8 +79,8 @@ Examples:
 
 pub(crate) async fn run(Targeted(command, target): Targeted<Command>) -> Result<(), Fatal> {
     match command {
-        Command::Etcd(args) => start::run("etcd", args, &target).await,
-        Command::Caucus(args) => start::run("caucus", args, &target).await,
+        Command::Etcd(args) => start::run(FollowedKind::Etcd, args, &target).await,
+        Command::Caucus(args) => start::run(FollowedKind::Caucus, args, &target).await,
         Command::Status => target.print(&status_request()).await,
         Command::Verify => verify::run(&target).await,
         Command::Promote(args) => promote::run(args, &target).await,
@@ -88,21 +92,30 @@ pub(crate) async fn run(Targeted(command, target): Targeted<Command>) -> Result<
 
 async fn stop(target: &ClientArgs) -> Result<(), Fatal> {
     let request = post("/v1/follow/stop", "").wait(SERVER_WAIT);
-    let status = target.cluster.connect()?.send_for_text(&request).await?;
+    let (status, json) = send_for_status(&target.cluster.connect()?, &request).await?;
     // The terminal view includes the warnings.
     if !target.output.is_terminal_view() {
-        print_warnings(&serde_json::to_value(&status).map_err(Fatal::failed)?);
+        print_warnings(&status);
     }
-    target.output.print(&status)
+    target.output.print(&json)
 }
 
 fn status_request() -> Ask {
     get("/v1/follow").wait(SOURCE_WAIT)
 }
 
+/// Returns a status, and its JSON text for the output.
+async fn send_for_status(
+    endpoints: &Endpoints,
+    request: &Ask,
+) -> Result<(FollowStatus, Box<RawValue>), Error> {
+    let json = endpoints.send_for_text(request).await?;
+    Ok((endpoints.read(json.get().as_bytes())?, json))
+}
+
 /// Prints the warnings of a status to standard error.
-fn print_warnings(status: &serde_json::Value) {
-    for warning in status["warnings"].as_array().into_iter().flatten() {
-        crate::notice!("warning: {}", crate::terminal::plain(warning));
+fn print_warnings(status: &FollowStatus) {
+    for warning in &status.warnings {
+        crate::notice!("warning: {warning}");
     }
 }

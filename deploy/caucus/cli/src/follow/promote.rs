@@ -1,19 +1,25 @@
 //! `caucus follow promote`: describes the promotion, asks for confirmation, and requests it exactly once.
 
-use serde_json::{Value, json};
+use caucus_http_types::follow::{FollowPhase, FollowSourceKind, FollowStatus, PromotionBody};
+use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 
-use super::{POLL_INTERVAL, SERVER_WAIT, status_request};
+use super::{POLL_INTERVAL, SERVER_WAIT, send_for_status, status_request};
 use crate::client_args::ClientArgs;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::{OutputFormat, print_preview};
-use crate::request::post;
-use crate::terminal::{plain, progress, prompt};
+use crate::request::{body, post};
+use crate::terminal::{progress, prompt};
 
 /// The phases in which the outcome of a promotion is open.
-const RUNNING: [&str; 4] = ["promoting", "aborting", "forcing", "opening"];
+const RUNNING: [FollowPhase; 4] = [
+    FollowPhase::Promoting,
+    FollowPhase::Aborting,
+    FollowPhase::Forcing,
+    FollowPhase::Opening,
+];
 
 /// Options of `caucus follow promote`.
 #[derive(Debug, clap::Args)]
@@ -32,7 +38,7 @@ pub struct PromoteArgs {
 pub(super) async fn run(args: PromoteArgs, target: &ClientArgs) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
     let before = follower_status(&endpoints, !args.yes).await?;
-    if before["kind"] == "caucus" {
+    if before.kind == Some(FollowSourceKind::Caucus) {
         notice!(
             "A promotion drops the primary's history holds and ZooKeeper sessions, and a forced one also its idempotency keys."
         );
@@ -43,10 +49,13 @@ pub(super) async fn run(args: PromoteArgs, target: &ClientArgs) -> Result<(), Fa
     if !args.yes {
         confirm(&endpoints, &before, "confirm the promotion with --yes").await?;
     }
-    let body = json!({ "force": args.force, "ignore_clients": args.ignore_clients });
-    let promoting = take_over(&endpoints, post("/v1/follow/promote", body));
-    let after = progress::during("promoting", promoting).await?;
-    target.output.print(&after)?;
+    let options = PromotionBody {
+        force: Some(args.force),
+        ignore_clients: Some(args.ignore_clients),
+    };
+    let promoting = take_over(&endpoints, post("/v1/follow/promote", body(&options)));
+    let (after, json) = progress::during("promoting", promoting).await?;
+    target.output.print(&json)?;
     notice!("{}", advice(&before, &after));
     Ok(())
 }
@@ -55,15 +64,15 @@ pub(super) async fn run(args: PromoteArgs, target: &ClientArgs) -> Result<(), Fa
 pub(super) async fn follower_status(
     endpoints: &Endpoints,
     is_preview: bool,
-) -> Result<Value, Fatal> {
+) -> Result<FollowStatus, Fatal> {
     let request = status_request();
-    let status = progress::during("checking the source", endpoints.send_for_json(&request)).await?;
-    if status["phase"] == "primary" {
+    let (status, json) =
+        progress::during("checking the source", send_for_status(endpoints, &request)).await?;
+    if status.phase == FollowPhase::Primary {
         return Err(Fatal::failed("this cluster is already a primary"));
     }
     if is_preview {
-        let raw = serde_json::value::to_raw_value(&status).map_err(Fatal::failed)?;
-        print_preview(&status, &OutputFormat::Table.text(&raw))?;
+        print_preview(&json, &OutputFormat::Table.text(&json))?;
     } else {
         super::print_warnings(&status);
     }
@@ -73,14 +82,14 @@ pub(super) async fn follower_status(
 /// Asks for confirmation of a preview. The prompt has no time limit, so the status is read again after it.
 pub(super) async fn confirm(
     endpoints: &Endpoints,
-    preview: &Value,
+    preview: &FollowStatus,
     refusal: &str,
 ) -> Result<(), Fatal> {
     if prompt("Type `yes` to continue:", refusal)? != "yes" {
         return Err(Fatal::failed("nothing was changed"));
     }
     let request = status_request();
-    let status = progress::during("checking the source", endpoints.send_for_json(&request)).await?;
+    let status = progress::during("checking the source", endpoints.send_for(&request)).await?;
     match has_same_roles(preview, &status) {
         true => Ok(()),
         false => Err(Fatal::failed(
@@ -90,26 +99,32 @@ pub(super) async fn confirm(
 }
 
 /// Whether two statuses name the same source and successor, with no promotion between them.
-fn has_same_roles(before: &Value, after: &Value) -> bool {
-    let fields = ["kind", "endpoints", "successor", "promotions"];
-    fields.into_iter().all(|name| before[name] == after[name])
+fn has_same_roles(before: &FollowStatus, after: &FollowStatus) -> bool {
+    before.kind == after.kind
+        && before.endpoints == after.endpoints
+        && before.successor == after.successor
+        && before.promotions == after.promotions
 }
 
 /// Sends one request. A second one could start another attempt after an abort, so only the status is read again.
-pub(super) async fn take_over(endpoints: &Endpoints, request: Ask) -> Result<Value, Fatal> {
+pub(super) async fn take_over(
+    endpoints: &Endpoints,
+    request: Ask,
+) -> Result<(FollowStatus, Box<RawValue>), Fatal> {
     let request = request.wait(SERVER_WAIT);
     let end = Instant::now() + SERVER_WAIT;
-    let error = match endpoints.send_for_json(&request).await {
+    let error = match send_for_status(endpoints, &request).await {
         Ok(status) => return Ok(status),
         Err(error @ Error::NoAnswer { unsent: true, .. }) => return Err(error.into()),
         Err(error) if !error.is_retryable() => return Err(error.into()),
         Err(error) => error,
     };
     loop {
-        match endpoints.send_for_json(&status_request()).await {
-            Ok(status) if status["phase"] == "primary" => return Ok(status),
-            Ok(status) if !RUNNING.iter().any(|phase| status["phase"] == *phase) => {
-                let phase = plain(&status["phase"]);
+        match send_for_status(endpoints, &status_request()).await {
+            Ok((status, json)) if status.phase == FollowPhase::Primary => {
+                return Ok((status, json));
+            }
+            Ok((FollowStatus { phase, .. }, _)) if !RUNNING.contains(&phase) => {
                 return Err(Fatal::failed(format!(
                     "{error}; the cluster is {phase}: check `caucus follow status` before another attempt"
                 )));
@@ -125,16 +140,16 @@ pub(super) async fn take_over(endpoints: &Endpoints, request: Ask) -> Result<Val
 }
 
 /// Describes what a promotion does, and what it may lose.
-fn plan(status: &Value, is_forced: bool) -> String {
-    let (revision, since) = (&status["revision"], plain(&status["problem_since"]));
-    let effect = match (is_forced, status["kind"] == "etcd") {
+fn plan(status: &FollowStatus, is_forced: bool) -> String {
+    let (revision, since) = (status.revision, &status.problem_since);
+    let effect = match (is_forced, status.kind == Some(FollowSourceKind::Etcd)) {
         (false, true) => "The promotion fences etcd against writes, applies its last changes, and makes this cluster the primary.".to_owned(),
         (false, false) => "The promotion pauses writes, applies the primary's last changes, and reverses the roles.".to_owned(),
         (true, _) => {
-            let contact = match (status["source_revision"].as_u64(), since.as_str()) {
+            let contact = match (status.source_revision, since) {
                 (Some(head), _) => format!("The source still responds, at revision {head}; a planned promotion would lose nothing."),
-                (None, "") => "The source's current revision is unknown.".to_owned(),
-                (None, since) => format!("Replication from the source has been failing since {since}."),
+                (None, None) => "The source's current revision is unknown.".to_owned(),
+                (None, Some(since)) => format!("Replication from the source has been failing since {since}."),
             };
             format!("warning: a forced promotion may lose the source's writes after revision {revision}. {contact} {}", effect_on_source(status))
         }
@@ -143,12 +158,12 @@ fn plan(status: &Value, is_forced: bool) -> String {
 }
 
 /// Describes what a forced promotion does to the other store.
-fn effect_on_source(status: &Value) -> String {
-    let urls = plain(&status["endpoints"]);
-    let action = match status["kind"].as_str() {
-        Some("etcd") => format!("fences etcd at {urls} with the CORRUPT alarm"),
+fn effect_on_source(status: &FollowStatus) -> String {
+    let urls = status.endpoints.join(", ");
+    let action = match status.kind {
+        Some(FollowSourceKind::Etcd) => format!("fences etcd at {urls} with the CORRUPT alarm"),
         Some(_) => format!("deposes the primary at {urls}"),
-        None if status["phase"] == "deposed" => {
+        None if status.phase == FollowPhase::Deposed => {
             return "This cluster deposes its successor at their next contact. If either lacked format level 13 at the \
                     failover, both accept writes. To keep the successor in service, run `caucus follow detach` instead."
                 .to_owned();
@@ -166,8 +181,8 @@ fn effect_on_source(status: &Value) -> String {
 }
 
 /// Returns the next step after a promotion. The new primary may already have discarded its source.
-fn advice(before: &Value, after: &Value) -> String {
-    match (after["diverged_at"].as_u64(), before["kind"] == "etcd") {
+fn advice(before: &FollowStatus, after: &FollowStatus) -> String {
+    match (after.diverged_at, before.kind == Some(FollowSourceKind::Etcd)) {
         (None, true) => "Stop all etcd members now, and keep them stopped: etcd rejects writes, but still serves stale reads.".to_owned(),
         (None, false) => "Send writes to this cluster. The former primary becomes its standby.".to_owned(),
         (Some(revision), true) => format!(
@@ -184,7 +199,13 @@ fn advice(before: &Value, after: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
+
+    fn parsed(status: Value) -> FollowStatus {
+        serde_json::from_value(status).unwrap()
+    }
 
     #[test]
     fn every_preview_names_the_effect_on_the_source() {
@@ -196,7 +217,7 @@ mod tests {
             (None, true, "both may accept writes"),
         ] {
             let text = plan(
-                &json!({ "kind": kind, "endpoints": ["http://a:1"] }),
+                &parsed(json!({ "kind": kind, "endpoints": ["http://a:1"] })),
                 is_forced,
             );
             assert!(text.contains(effect), "{text}");
@@ -205,14 +226,15 @@ mod tests {
 
     #[test]
     fn a_forced_promotion_names_what_may_be_lost() {
-        let before =
-            json!({ "kind": "caucus", "revision": 7, "problem_since": "2026-01-02T03:04:05Z" });
+        let before = parsed(
+            json!({ "kind": "caucus", "revision": 7, "problem_since": "2026-01-02T03:04:05Z" }),
+        );
         let plan = plan(&before, true);
         assert!(
             plan.contains("after revision 7") && plan.contains("since 2026-01-02T03:04:05Z"),
             "{plan}"
         );
-        let advice = advice(&before, &json!({ "diverged_at": 9 }));
+        let advice = advice(&before, &parsed(json!({ "diverged_at": 9 })));
         assert!(
             advice.contains("up to revision 9") && advice.contains("lost-writes"),
             "{advice}"
@@ -231,6 +253,7 @@ mod tests {
         ] {
             let mut status = preview.clone();
             status[field] = value;
+            let (preview, status) = (parsed(preview.clone()), parsed(status));
             assert_eq!(has_same_roles(&preview, &status), is_covered, "{field}");
         }
     }

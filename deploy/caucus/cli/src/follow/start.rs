@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use caucus_http_types::follow::{FollowBody, FollowPhase, FollowedKind};
 use caucus_sdk::PemSection;
-use serde_json::{Value, json};
+use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 
-use super::{POLL_INTERVAL, SERVER_WAIT, status_request};
+use super::{POLL_INTERVAL, SERVER_WAIT, send_for_status, status_request};
 use crate::client_args::ClientArgs;
 use crate::endpoints::{Endpoints, SourceTlsArgs, listed, variable};
 use crate::fatal::Fatal;
 use crate::notice;
-use crate::request::post;
-use crate::terminal::{plain, progress};
+use crate::request::{body, post};
+use crate::terminal::progress;
 
 /// The server's limit for a PEM file.
 const PEM_BYTES_MAX: usize = 64 << 10;
@@ -47,40 +48,33 @@ pub struct FollowSourceArgs {
 type SourceUser = Option<(String, String)>;
 
 pub(super) async fn run(
-    kind: &str,
+    kind: FollowedKind,
     args: FollowSourceArgs,
     target: &ClientArgs,
 ) -> Result<(), Fatal> {
     let files = args.tls.files();
     let has_tls = files.ca.is_some() || files.identity.is_some();
-    let mut body =
-        json!({ "kind": kind, "endpoints": urls(&args.from, has_tls)?, "discard": args.discard });
-    let sections = files.sections().map_err(Fatal::setup)?;
-    let fields = [
-        ("ca", "--from-cacert"),
-        ("certificate", "--from-cert"),
-        ("key", "--from-key"),
-    ];
-    for ((field, option), sections) in fields.into_iter().zip(sections) {
-        let text = pem(&sections);
-        if text.len() > PEM_BYTES_MAX {
-            return Err(Fatal::setup(format!(
-                "{option}: the file needs more than 64 KiB as PEM"
-            )));
-        }
-        if !text.is_empty() {
-            body[field] = text.into();
-        }
-    }
+    let urls = urls(&args.from, has_tls)?;
+    let [ca, certificate, key] = files.sections().map_err(Fatal::setup)?;
+    let ca = pem_field("--from-cacert", &ca)?;
+    let certificate = pem_field("--from-cert", &certificate)?;
+    let key = pem_field("--from-key", &key)?;
     let user = args.from_user.as_deref().map(credentials).transpose()?;
-    if let Some((name, password)) = &user {
-        body["user"] = name.as_str().into();
-        body["password"] = password.as_str().into();
-    }
+    let (name, password) = user.clone().unzip();
+    let source = FollowBody {
+        kind,
+        endpoints: urls,
+        ca,
+        certificate,
+        key,
+        user: name,
+        password,
+        discard: Some(args.discard),
+    };
     let endpoints = target.cluster.connect()?;
-    let request = post("/v1/follow", body).wait(SERVER_WAIT);
+    let request = post("/v1/follow", body(&source)).wait(SERVER_WAIT);
     let mut status =
-        progress::during("contacting the source", endpoints.send_for_json(&request)).await?;
+        progress::during("contacting the source", endpoints.send_for_text(&request)).await?;
     if args.wait {
         status = progress::during("copying the source", await_copy(endpoints, user)).await?;
     }
@@ -107,6 +101,17 @@ fn urls(given: &[String], has_tls: bool) -> Result<Vec<String>, Fatal> {
         ))),
     };
     given.iter().map(complete).collect()
+}
+
+/// Returns the field for the file of an option, or `None` without a file.
+fn pem_field(option: &str, sections: &[PemSection]) -> Result<Option<String>, Fatal> {
+    let text = pem(sections);
+    if text.len() > PEM_BYTES_MAX {
+        return Err(Fatal::setup(format!(
+            "{option}: the file needs more than 64 KiB as PEM"
+        )));
+    }
+    Ok((!text.is_empty()).then_some(text))
 }
 
 /// Encodes sections as PEM, the only format that the server accepts.
@@ -144,15 +149,18 @@ fn credentials(given: &str) -> Result<(String, String), Fatal> {
 }
 
 /// Waits for the phase `following`. The copy replaces the cluster's users, so the wait may continue as the source's user.
-async fn await_copy(mut endpoints: Endpoints, mut user: SourceUser) -> Result<Value, Fatal> {
+async fn await_copy(
+    mut endpoints: Endpoints,
+    mut user: SourceUser,
+) -> Result<Box<RawValue>, Fatal> {
     let (mut answered, mut reported) = (Instant::now(), String::new());
     loop {
-        match endpoints.send_for_json(&status_request()).await {
-            Ok(status) => {
-                let (phase, problem) = (plain(&status["phase"]), plain(&status["problem"]));
-                match phase.as_str() {
-                    "following" => return Ok(status),
-                    "copying" | "aborting" => answered = Instant::now(),
+        match send_for_status(&endpoints, &status_request()).await {
+            Ok((status, json)) => {
+                let (phase, problem) = (status.phase, status.problem.unwrap_or_default());
+                match phase {
+                    FollowPhase::Following => return Ok(json),
+                    FollowPhase::Copying | FollowPhase::Aborting => answered = Instant::now(),
                     _ if problem.is_empty() => {
                         return Err(Fatal::failed(format!(
                             "the copy has ended in the phase `{phase}`"

@@ -2,11 +2,13 @@
 
 use std::path::Path;
 
-use serde_json::Value;
+use caucus_http_types::cluster::Cluster as ClusterState;
+use serde::de::DeserializeOwned;
 
 use crate::access::first_line;
 use crate::endpoints::{Ask, Cluster, Endpoints, Error};
 use crate::fatal::Fatal;
+use crate::request::get;
 
 pub(super) const ROOT: &str = "root";
 
@@ -43,7 +45,23 @@ impl HookConnection {
 }
 
 /// Sends an idempotent request. A node that is still starting refuses it, so the other endpoints are tried as well.
-pub(super) async fn send(endpoints: &Endpoints, request: Ask) -> Result<Value, Error> {
+pub(super) async fn send<T: DeserializeOwned>(
+    endpoints: &Endpoints,
+    request: Ask,
+) -> Result<T, Error> {
     let request = request.repeatable().retry_rounds(1);
-    endpoints.send_for_json(&request).await
+    endpoints.send_for(&request).await
+}
+
+/// Returns the state of the cluster. The response of another server is an error, and not a cluster without nodes.
+pub(super) async fn cluster_state(endpoints: &Endpoints) -> Result<ClusterState, Error> {
+    let cluster: ClusterState = send(endpoints, get("/v1/cluster")).await?;
+    match cluster.cluster_id.is_empty() {
+        false => Ok(cluster),
+        true => Err(Error::NoAnswer {
+            endpoint: endpoints.base(endpoints.in_use()).to_string(),
+            reason: "the response describes no cluster".to_owned(),
+            unsent: false,
+        }),
+    }
 }

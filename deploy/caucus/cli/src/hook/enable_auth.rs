@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use caucus_http_types::accounts::{Auth, Switch, UserSet};
+use serde::de::IgnoredAny;
 
 use super::client::{HookConnection, ROOT, send};
 use crate::endpoints::{Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
-use crate::request::{get, put};
+use crate::request::{body, get, put};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -29,7 +30,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     };
-    if status["user"] != ROOT {
+    if status.user.as_deref() != Some(ROOT) {
         return Err(Fatal::failed(
             "authentication is enabled, but auth.existingSecret does not hold the password of root",
         ));
@@ -39,14 +40,19 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
 }
 
 /// Returns the status of authentication once it is enabled.
-async fn enable(endpoints: &Endpoints, password: &str) -> Result<Value, Error> {
+async fn enable(endpoints: &Endpoints, password: &str) -> Result<Auth, Error> {
     loop {
-        let status = send(endpoints, get("/v1/auth")).await?;
-        if endpoints.field::<bool>(&status, "enabled")? {
+        let status: Auth = send(endpoints, get("/v1/auth")).await?;
+        if status.enabled {
             return Ok(status);
         }
-        let user = json!({ "password": password, "roles": [ROOT] });
-        send(endpoints, put(format!("/v1/users/{ROOT}"), user)).await?;
-        send(endpoints, put("/v1/auth", json!({ "enabled": true }))).await?;
+        let user = body(&UserSet {
+            password: Some(password.to_owned()),
+            sasl: None,
+            roles: Some(vec![ROOT.to_owned()]),
+        });
+        send::<IgnoredAny>(endpoints, put(format!("/v1/users/{ROOT}"), user)).await?;
+        let switch = body(&Switch { enabled: true });
+        send::<IgnoredAny>(endpoints, put("/v1/auth", switch)).await?;
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde_json::json;
+use caucus_http_types::cluster::{Node, NodeState, SafeToStop, StopReservationRequest};
 use tokio::time::{Instant, sleep};
 
 use super::client::{HookConnection, send};
@@ -12,7 +12,7 @@ use super::shutdown;
 use crate::endpoints::{Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
-use crate::request::{get, post};
+use crate::request::{body, get, post};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many consecutive checks without a verdict, the node is isolated or the whole cluster is stopping, and a wait
@@ -103,16 +103,17 @@ async fn wait_for_quorum(args: &Args) -> Result<(), Fatal> {
 async fn check(endpoints: &Endpoints, node: u32) -> Result<StopCheck, Error> {
     let path = format!("/v1/nodes/{node}/safe-to-stop");
     let (verdict, described) = tokio::join!(
-        send(endpoints, get(&path)),
-        send(endpoints, get(format!("/v1/nodes/{node}")))
+        send::<SafeToStop>(endpoints, get(&path)),
+        send::<Node>(endpoints, get(format!("/v1/nodes/{node}")))
     );
     let mut verdict = match verdict {
         // A scale-down has removed the node.
         Err(error) if error.code() == Some("node_not_found") => return Ok(StopCheck::Safe),
         verdict => verdict?,
     };
-    if verdict["safe"] == true {
-        let reservation = post(path, json!({ "seconds": RESERVATION_SECONDS }));
+    if verdict.safe {
+        let seconds = RESERVATION_SECONDS;
+        let reservation = post(path, body(&StopReservationRequest { seconds }));
         match send(endpoints, reservation).await {
             // A cluster below format level 12 takes no reservations, and the error depends on its leader's release.
             Err(error) if !error.is_retryable() => notice!("the stop is not reserved: {error}"),
@@ -120,11 +121,11 @@ async fn check(endpoints: &Endpoints, node: u32) -> Result<StopCheck, Error> {
         }
     }
     // Without a placement leader, no node has a known state.
-    let lacks_reports = described.is_ok_and(|node| node["state"] == "unknown");
-    let reasons: Vec<String> = endpoints.field(&verdict, "reasons")?;
-    Ok(match endpoints.field::<bool>(&verdict, "safe")? {
+    let lacks_reports = described.is_ok_and(|node| node.state == NodeState::Unknown);
+    let reasons = verdict.reasons.join("; ");
+    Ok(match verdict.safe {
         true => StopCheck::Safe,
-        false if lacks_reports => StopCheck::Inconclusive(reasons.join("; ")),
-        false => StopCheck::Unsafe(reasons.join("; ")),
+        false if lacks_reports => StopCheck::Inconclusive(reasons),
+        false => StopCheck::Unsafe(reasons),
     })
 }

@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
+use caucus_http_types::cluster::{Node, SafeToStop};
+use serde::de::IgnoredAny;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep};
 
-use super::client::{HookConnection, send};
+use super::client::{HookConnection, cluster_state, send};
 use super::setting_changes::RestrictedSettings;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
@@ -44,25 +45,14 @@ pub struct Args {
     connection: HookConnection,
 }
 
-/// A node in the response of `/v1/cluster`.
-#[derive(Debug, Deserialize)]
-struct PodNode {
-    node: u32,
-    peer_address: String,
-    replicas: u64,
-    in_placement: bool,
-}
-
-impl PodNode {
-    /// Returns the ordinal of the node's pod, which differs from its ID after a lost volume. A node outside the StatefulSet
-    /// has none.
-    fn ordinal(&self, statefulset: &str) -> Option<u32> {
-        let mut labels = self.peer_address.split(['.', ':']);
-        let (pod, service) = (labels.next()?, labels.next()?);
-        let ordinal = pod.strip_prefix(statefulset)?.strip_prefix('-')?;
-        let is_ours = service.strip_suffix("-nodes") == Some(statefulset);
-        ordinal.parse().ok().filter(|_| is_ours)
-    }
+/// Returns the ordinal of a node's pod, which differs from its ID after a lost volume. A node outside the StatefulSet
+/// has none.
+fn ordinal(peer_address: &str, statefulset: &str) -> Option<u32> {
+    let mut labels = peer_address.split(['.', ':']);
+    let (pod, service) = (labels.next()?, labels.next()?);
+    let ordinal = pod.strip_prefix(statefulset)?.strip_prefix('-')?;
+    let is_ours = service.strip_suffix("-nodes") == Some(statefulset);
+    ordinal.parse().ok().filter(|_| is_ours)
 }
 
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
@@ -81,7 +71,8 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         Err(error) => return without_cluster(&args, &error.to_string()).await,
     };
     let pods = nodes.iter();
-    let pods = pods.filter_map(|node| Some((node.ordinal(&args.statefulset)?, node.node)));
+    let pods =
+        pods.filter_map(|node| Some((ordinal(&node.peer_address, &args.statefulset)?, node.node)));
     let (surplus, kept): (Vec<_>, Vec<_>) = pods.partition(|(ordinal, _)| *ordinal > args.replicas);
     let surplus = Vec::from_iter(surplus.into_iter().map(|(_, node)| node));
     drain(&endpoints, &surplus).await?;
@@ -127,14 +118,13 @@ async fn without_cluster(args: &Args, cause: &str) -> Result<(), Fatal> {
     Ok(())
 }
 
-async fn list_nodes(endpoints: &Endpoints) -> Result<Vec<PodNode>, Error> {
-    let cluster = send(endpoints, get("/v1/cluster")).await?;
-    endpoints.field(&cluster, "nodes")
+async fn list_nodes(endpoints: &Endpoints) -> Result<Vec<Node>, Error> {
+    Ok(cluster_state(endpoints).await?.nodes)
 }
 
 /// Sends a request that changes a node. A node that has disappeared, such as a replaced one, needs no further change.
 async fn change(endpoints: &Endpoints, verb: &str, node: u32, request: Ask) -> Result<(), Fatal> {
-    match send(endpoints, request).await {
+    match send::<IgnoredAny>(endpoints, request).await {
         Err(error) if error.code() != Some("node_not_found") => {
             Err(Fatal::failed(format!("cannot {verb} node {node}: {error}")))
         }
@@ -152,8 +142,7 @@ async fn drain(endpoints: &Endpoints, surplus: &[u32]) -> Result<(), Fatal> {
         let request = post(format!("/v1/nodes/{node}/drain"), "");
         change(endpoints, "drain", node, request).await?;
     }
-    let is_pending =
-        |it: &PodNode| surplus.contains(&it.node) && (it.replicas > 0 || it.in_placement);
+    let is_pending = |it: &Node| surplus.contains(&it.node) && (it.replicas > 0 || it.in_placement);
     loop {
         match list_nodes(endpoints).await {
             Ok(nodes) if !nodes.iter().any(is_pending) => return Ok(()),
@@ -167,12 +156,10 @@ async fn drain(endpoints: &Endpoints, surplus: &[u32]) -> Result<(), Fatal> {
 async fn check_quorum(endpoints: &Endpoints, node: u32) -> Result<(), String> {
     let deadline = Instant::now() + QUORUM_WAIT;
     loop {
-        let cause = match send(endpoints, get(format!("/v1/nodes/{node}/safe-to-stop"))).await {
-            Ok(verdict) if verdict["safe"] == true => return Ok(()),
-            Ok(verdict) => {
-                let reasons = endpoints.field::<Vec<String>>(&verdict, "reasons");
-                reasons.unwrap_or_default().join("; ")
-            }
+        let request = get(format!("/v1/nodes/{node}/safe-to-stop"));
+        let cause = match send::<SafeToStop>(endpoints, request).await {
+            Ok(verdict) if verdict.safe => return Ok(()),
+            Ok(verdict) => verdict.reasons.join("; "),
             // The pod has lost its volume, and another node has just replaced this one.
             Err(error) if error.code() == Some("node_not_found") => return Ok(()),
             Err(error) => error.to_string(),
@@ -198,13 +185,7 @@ mod tests {
             ("db-1-2-4.db-1-2-nodes:7401", None),
             ("[::1]:7401", None),
         ] {
-            let node = PodNode {
-                node: 1,
-                peer_address: address.to_owned(),
-                replicas: 0,
-                in_placement: false,
-            };
-            assert_eq!(node.ordinal("db-1"), expected, "{address}");
+            assert_eq!(ordinal(address, "db-1"), expected, "{address}");
         }
     }
 }

@@ -5,15 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use serde_json::Value;
+use caucus_http_types::cluster::{Cluster, ClusterStatus};
 use tokio::time::{sleep, timeout};
 
-use super::client::{HookConnection, send};
+use super::client::{HookConnection, cluster_state};
 use super::identity::RegisteredNode;
 use crate::endpoints::Endpoints;
 use crate::fatal::Fatal;
 use crate::notice;
-use crate::request::get;
 
 /// The wait is limited, because the cluster may need this node for its quorum.
 const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -70,7 +69,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
 async fn await_verdict(endpoints: &Endpoints, owner: &RegisteredNode) -> bool {
     let mut was_absent = false;
     loop {
-        let cluster = send(endpoints, get("/v1/cluster")).await;
+        let cluster = cluster_state(endpoints).await;
         match cluster.ok().and_then(|cluster| is_removed(&cluster, owner)) {
             Some(true) if !was_absent => was_absent = true,
             Some(verdict) => return verdict,
@@ -81,17 +80,21 @@ async fn await_verdict(endpoints: &Endpoints, owner: &RegisteredNode) -> bool {
 }
 
 /// Returns `None` if the cluster's map may be outdated.
-fn is_removed(cluster: &Value, owner: &RegisteredNode) -> Option<bool> {
-    let problems = cluster["problems"].as_array().into_iter().flatten();
-    let severe = problems.filter(|it| it["status"] == "unavailable");
-    // A stopped follower or a former primary still has a current map.
-    let is_only_outdated = severe
-        .map(|it| &it["kind"])
-        .eq([&cluster["follow"]["problem_kind"]]);
-    let is_available = cluster["status"].as_str()? != "unavailable" || is_only_outdated;
-    let mut nodes = cluster["nodes"].as_array()?.iter();
-    let is_absent = nodes.all(|node| node["node"] != owner.node);
-    is_available.then_some(is_absent && cluster["cluster_id"] == owner.cluster_id)
+fn is_removed(cluster: &Cluster, owner: &RegisteredNode) -> Option<bool> {
+    let problems = cluster.problems.iter();
+    let severe = problems.filter(|it| it.status == ClusterStatus::Unavailable);
+    let of_follower = cluster
+        .follow
+        .as_ref()
+        .and_then(|it| it.problem_kind.as_ref());
+    let is_available = match cluster.status {
+        ClusterStatus::Healthy | ClusterStatus::Degraded => true,
+        // A stopped follower or a former primary still has a current map.
+        ClusterStatus::Unavailable => severe.map(|it| Some(&it.kind)).eq([of_follower]),
+        ClusterStatus::Other(_) => false,
+    };
+    let is_absent = cluster.nodes.iter().all(|node| node.node != owner.node);
+    is_available.then_some(is_absent && cluster.cluster_id == owner.cluster_id)
 }
 
 fn replace(from: &Path, to: &Path) -> io::Result<()> {
@@ -103,7 +106,8 @@ fn replace(from: &Path, to: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde::Deserialize as _;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -114,6 +118,7 @@ mod tests {
             node: 4,
             cluster_id,
         };
+        let verdict = |json: &Value| is_removed(&Cluster::deserialize(json).unwrap(), &owner);
         for (status, id, member, expected) in [
             ("healthy", "ab", 1, Some(true)),
             ("degraded", "ab", 1, Some(true)),
@@ -123,16 +128,16 @@ mod tests {
         ] {
             let nodes = [json!({ "node": member })];
             let cluster = json!({ "status": status, "cluster_id": id, "nodes": nodes });
-            assert_eq!(is_removed(&cluster, &owner), expected, "{cluster}");
+            assert_eq!(verdict(&cluster), expected, "{cluster}");
         }
-        assert_eq!(is_removed(&json!({}), &owner), None);
+        assert_eq!(verdict(&json!({})), None);
         for (kind, expected) in [("primary_deposed", Some(true)), ("no_quorum", None)] {
             let cluster = json!({
                 "status": "unavailable", "cluster_id": "ab", "nodes": [],
                 "problems": [{ "status": "unavailable", "kind": kind }],
                 "follow": { "problem_kind": "primary_deposed" },
             });
-            assert_eq!(is_removed(&cluster, &owner), expected, "{cluster}");
+            assert_eq!(verdict(&cluster), expected, "{cluster}");
         }
     }
 }

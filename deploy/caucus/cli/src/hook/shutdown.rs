@@ -5,44 +5,48 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use caucus_http_types::cluster::{Node, NodeState};
+use caucus_http_types::members::{Member, MemberJoin, Members};
+use serde::de::IgnoredAny;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::client::send;
 use crate::endpoints::{Endpoints, Error};
-use crate::request::{get, post};
+use crate::request::{body, get, post};
 
 const GROUP: &str = "/v1/members/caucus-pre-stop";
-const MEMBER_TTL_SECONDS: u32 = 30;
+const MEMBER_TTL_SECONDS: i64 = 30;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Announces that this node waits to stop. Returns whether a node is down, and all others wait too.
 pub(super) async fn announce(endpoints: &Endpoints, node: u32) -> Result<bool, Error> {
-    let nodes = send(endpoints, get("/v1/nodes")).await?;
-    let nodes = nodes.as_array().map(Vec::as_slice).unwrap_or_default();
+    let nodes: Vec<Node> = send(endpoints, get("/v1/nodes")).await?;
     if !nodes.iter().any(is_down) {
         return Ok(false);
     }
-    let members: Vec<Value> = endpoints.field(&send(endpoints, get(GROUP)).await?, "members")?;
-    let id = node.to_string();
-    let request = match find(&members, &id) {
-        Some(member) => {
-            let lease: String = endpoints.field(member, "lease")?;
-            post(format!("/v1/leases/{lease}/keepalive"), "")
+    let Members { members } = send(endpoints, get(GROUP)).await?;
+    let request = match find(&members, node) {
+        Some(member) => post(format!("/v1/leases/{}/keepalive", member.lease), ""),
+        None => {
+            let join = MemberJoin {
+                id: Some(node.to_string()),
+                ttl: Some(MEMBER_TTL_SECONDS),
+                ..MemberJoin::default()
+            };
+            post(GROUP, body(&join))
         }
-        None => post(GROUP, json!({ "id": id, "ttl": MEMBER_TTL_SECONDS })),
     };
-    send(endpoints, request).await?;
-    Ok(are_all_waiting(nodes, &members) && !is_any_returning(nodes).await)
+    send::<IgnoredAny>(endpoints, request).await?;
+    Ok(are_all_waiting(&nodes, &members) && !is_any_returning(&nodes).await)
 }
 
 /// A node opens its ports before its storage, and stays silent during a recovery that can take minutes.
-async fn is_any_returning(nodes: &[Value]) -> bool {
+async fn is_any_returning(nodes: &[Node]) -> bool {
     for node in nodes {
         if is_down(node)
-            && let Some(address) = node["peer_address"].as_str()
-            && let Ok(Ok(_)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await
+            && let Ok(Ok(_)) =
+                timeout(CONNECT_TIMEOUT, TcpStream::connect(&node.peer_address)).await
         {
             return true;
         }
@@ -50,17 +54,17 @@ async fn is_any_returning(nodes: &[Value]) -> bool {
     false
 }
 
-fn is_down(node: &Value) -> bool {
-    matches!(node["state"].as_str(), Some("silent" | "suspect"))
+fn is_down(node: &Node) -> bool {
+    matches!(node.state, NodeState::Silent | NodeState::Suspect)
 }
 
-fn find<'a>(members: &'a [Value], id: &str) -> Option<&'a Value> {
-    members.iter().find(|member| member["id"] == id)
+fn find(members: &[Member], node: u32) -> Option<&Member> {
+    members.iter().find(|member| member.id == node.to_string())
 }
 
-fn are_all_waiting(nodes: &[Value], members: &[Value]) -> bool {
+fn are_all_waiting(nodes: &[Node], members: &[Member]) -> bool {
     let mut running = nodes.iter().filter(|node| !is_down(node));
-    running.all(|node| find(members, &node["node"].to_string()).is_some())
+    running.all(|node| find(members, node.node).is_some())
 }
 
 #[cfg(test)]
@@ -72,7 +76,13 @@ mod tests {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let address = socket.local_addr().unwrap().to_string();
-        let nodes = |state: &str| [json!({"state": state, "peer_address": address})];
+        let nodes = |state: &str| {
+            [Node {
+                state: state.into(),
+                peer_address: address.clone(),
+                ..Node::default()
+            }]
+        };
         assert!(!is_any_returning(&nodes("silent")).await);
         let _listener = socket.listen(8).unwrap();
         assert!(is_any_returning(&nodes("silent")).await);
@@ -81,7 +91,10 @@ mod tests {
 
     #[test]
     fn a_node_without_a_waiting_hook_rules_out_a_shutdown() {
-        let members = [json!({"id": "1"}), json!({"id": "2"})];
+        let members = ["1", "2"].map(|id| Member {
+            id: id.to_owned(),
+            ..Member::default()
+        });
         for (state, expected) in [
             ("silent", true),
             ("suspect", true),
@@ -89,7 +102,11 @@ mod tests {
             ("unknown", false),
         ] {
             let nodes = [(1, "up"), (2, "up"), (3, state)];
-            let nodes = nodes.map(|(node, state)| json!({"node": node, "state": state}));
+            let nodes = nodes.map(|(node, state)| Node {
+                node,
+                state: state.into(),
+                ..Node::default()
+            });
             assert_eq!(are_all_waiting(&nodes, &members), expected, "{state}");
             assert!(!are_all_waiting(&nodes, &members[..1]), "{state}");
         }

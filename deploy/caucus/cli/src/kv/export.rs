@@ -1,11 +1,12 @@
 //! `caucus kv export`: prints keys and values as NDJSON.
 
 use bytes::Bytes;
-use serde::Deserialize;
+use caucus_http_types::kv::{Page, Record};
 use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 
 use super::encoded;
-use super::lines::{self, ExportPage};
+use super::lines;
 use crate::endpoints::{Cluster, Endpoints};
 use crate::fatal::Fatal;
 use crate::output::print_bytes;
@@ -45,16 +46,24 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let is_file = std::fs::metadata("/dev/stdout").is_ok_and(|output| output.is_file());
     let bar = is_file.then(|| progress::transfer("exporting", None));
     while let Some(body) = pages.next(&endpoints).await? {
-        let body = std::str::from_utf8(&body).map_err(not_a_listing)?;
-        let mut page: ExportPage<'_> = serde_json::from_str(body).map_err(not_a_listing)?;
-        // A lock is released when its holder's lease expires. Without the lease, an imported lock would be held
-        // forever.
-        page.items
-            .retain(|item| !item.is_leased() || !(args.skip_leased || item.is_internal()));
-        leased += page.items.iter().filter(|item| item.is_leased()).count();
-        count += page.items.len();
-        let items = page.items.iter_mut();
-        let text: String = items.map(|item| lines::to_line(item, body)).collect();
+        let page: Page<&RawValue> = serde_json::from_slice(&body).map_err(not_a_listing)?;
+        let mut text = String::new();
+        for item in page.items {
+            let record: Record = serde_json::from_str(item.get()).map_err(not_a_listing)?;
+            // A lock is released when its holder's lease expires. Without the lease, an imported lock would be held
+            // forever.
+            let is_internal = record
+                .key
+                .key
+                .as_ref()
+                .is_some_and(|it| it.starts_with("/@"));
+            if record.lease.is_some() && (args.skip_leased || is_internal) {
+                continue;
+            }
+            leased += usize::from(record.lease.is_some());
+            count += 1;
+            text += &lines::to_line(&record, item);
+        }
         print_bytes(text.as_bytes())?;
         if let Some(bar) = &bar {
             bar.inc(text.len() as u64);
@@ -79,16 +88,6 @@ pub(super) struct Pages {
     cursor: Option<String>,
     /// Whether serializable reads may continue the listing. A former primary returns leased keys only to those.
     may_fall_back: bool,
-}
-
-/// The fields of a page that pagination needs. Items and prefixes both count toward the limit.
-#[derive(Deserialize)]
-struct PageInfo {
-    items: Vec<IgnoredAny>,
-    #[serde(default)]
-    prefixes: Vec<IgnoredAny>,
-    #[serde(default)]
-    cursor: Option<String>,
 }
 
 impl Pages {
@@ -119,7 +118,8 @@ impl Pages {
                 response => break response?,
             }
         };
-        let page: PageInfo = serde_json::from_slice(&body).map_err(not_a_listing)?;
+        let page: Page<IgnoredAny> = serde_json::from_slice(&body).map_err(not_a_listing)?;
+        // Items and prefixes both count toward the limit.
         let length = (page.items.len() + page.prefixes.len()) as u64;
         self.left = match page.cursor {
             Some(_) => self.left.saturating_sub(length),

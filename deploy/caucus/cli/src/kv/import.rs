@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 use tokio::fs::File;
 use tokio::io::{AsyncRead, BufReader};
 use tokio::task::JoinSet;
@@ -78,6 +78,13 @@ pub struct Args {
     output: Option<OutputFormat>,
 }
 
+/// The output of an import.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ImportCounts {
+    pub(crate) failed: u64,
+    pub(crate) imported: u64,
+}
+
 /// Imports all lines. Fails if any line failed.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let stall_timeout = Duration::from_secs(args.patience);
@@ -102,7 +109,8 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         import.read(file).await?
     };
     if let Some(form) = args.output {
-        form.print(&json!({"imported": import.written, "failed": import.failed}))?;
+        let (failed, imported) = (import.failed, import.written);
+        form.print(&ImportCounts { failed, imported })?;
     }
     import.report(begun.elapsed())
 }

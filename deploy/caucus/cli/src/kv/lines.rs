@@ -19,49 +19,17 @@ use std::collections::HashMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use caucus_http_types::Text;
+use caucus_http_types::batch::{BatchOperation, BatchPut};
+use caucus_http_types::kv::Record;
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
-use crate::json::one_line;
+use crate::json::{self, one_line};
+use crate::request::body;
 
-/// The fields that a line and a `put` of `/v1/batch` have in common.
-#[derive(Debug, Default, Deserialize, Serialize)]
-pub(super) struct LineFields<'a> {
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    key: Option<Cow<'a, str>>,
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    key64: Option<Cow<'a, str>>,
-    // `null` is a valid value.
-    #[serde(borrow, default, deserialize_with = "given")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<&'a RawValue>,
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    value64: Option<Cow<'a, str>>,
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    content_type: Option<Cow<'a, str>>,
-    /// The key's lease. Only listings have this field.
-    #[serde(default, skip_serializing)]
-    lease: Option<IgnoredAny>,
-}
-
-impl LineFields<'_> {
-    /// Whether the key is attached to a lease.
-    pub(super) fn is_leased(&self) -> bool {
-        self.lease.is_some()
-    }
-
-    /// Whether the key is internal to Caucus, such as a key of a lock, an election or a service.
-    pub(super) fn is_internal(&self) -> bool {
-        self.key.as_ref().is_some_and(|key| key.starts_with("/@"))
-    }
-}
-
+/// The fields of a [`BatchPut`] that a line may have.
 const FIELDS: [&str; 5] = ["key", "key64", "value", "value64", "content_type"];
-
-fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
-    <&RawValue>::deserialize(deserializer).map(Some)
-}
 
 /// The options that derive a key from a line.
 #[derive(Debug, Clone, Default)]
@@ -83,15 +51,25 @@ pub(super) struct ImportLine {
     pub(super) operation: String,
 }
 
+impl ImportLine {
+    /// Returns the fields of the operation.
+    pub(super) fn put(&self) -> BatchPut<'_> {
+        match serde_json::from_str(&self.operation) {
+            Ok(BatchOperation::Put(put)) => put,
+            _ => unreachable!("a line is a put"),
+        }
+    }
+}
+
 /// Parses a line.
 pub(super) fn parse(number: u64, text: &str, shape: &KeyRules) -> Result<ImportLine, String> {
     let fields: HashMap<Cow<'_, str>, &RawValue> =
         serde_json::from_str(text).map_err(|error| no_object(text, &error))?;
     let item = match &shape.key_field {
-        Some(field) => LineFields {
+        Some(field) => BatchPut {
             key: Some(own_key(&fields, field)?.into()),
             value: Some(serde_json::from_str(text).map_err(|error| error.to_string())?),
-            ..LineFields::default()
+            ..BatchPut::default()
         },
         None => {
             if let Some(field) = fields.keys().find(|field| !FIELDS.contains(&&***field)) {
@@ -136,14 +114,14 @@ fn own_key(fields: &HashMap<Cow<'_, str>, &RawValue>, field: &str) -> Result<Str
     key.ok_or_else(|| format!("the field `{field}` is missing or not a string"))
 }
 
-fn line(number: u64, mut item: LineFields<'_>, prefix: &str) -> Result<ImportLine, String> {
+fn line(number: u64, mut item: BatchPut<'_>, prefix: &str) -> Result<ImportLine, String> {
     keep_one(&mut item)?;
     let key = match (&mut item.key, &mut item.key64) {
-        (Some(key), None) => {
+        (Some(Text(key)), None) => {
             key.to_mut().insert_str(0, prefix);
             key.to_string()
         }
-        (None, Some(key64)) => {
+        (None, Some(Text(key64))) => {
             let key = STANDARD.decode(key64.as_bytes());
             let key = key.map_err(|error| format!("`key64` is not valid base64: {error}"))?;
             let key = [prefix.as_bytes(), &key].concat();
@@ -155,31 +133,32 @@ fn line(number: u64, mut item: LineFields<'_>, prefix: &str) -> Result<ImportLin
             return Err("exactly one of `key` and `key64` is required".to_owned());
         }
     };
-    let put = serde_json::to_string(&item).map_err(|error| error.to_string())?;
     Ok(ImportLine {
         number,
         key,
-        operation: format!("{{\"put\":{put}}}"),
+        operation: body(&BatchOperation::Put(item)),
     })
 }
 
-/// The fields of a listing page that export needs.
-#[derive(Debug, Deserialize)]
-pub(super) struct ExportPage<'a> {
-    #[serde(borrow)]
-    pub(super) items: Vec<LineFields<'a>>,
-}
-
-/// Formats one item of a listing as a line. `body` is the text of the page.
-pub(super) fn to_line(item: &mut LineFields<'_>, body: &str) -> String {
-    if let Some(value) = item.value.map(RawValue::get) {
-        let whole = with_edges(value, body);
-        if whole.len() > value.len() || value.contains(['\n', '\r']) {
-            item.value64 = Some(STANDARD.encode(whole).into());
-        }
-    }
-    let text = serde_json::to_string(item).expect("text and raw JSON serialize to JSON");
-    format!("{}\n", one_line(&text))
+/// Formats a record of a listing as a line. `item` is the record's text.
+pub(super) fn to_line(record: &Record, item: &RawValue) -> String {
+    let original = record.value.get().and_then(|value| {
+        let fields = json::fields(item).into_iter().map(|(_, field)| field.get());
+        let mut texts = fields
+            .filter(|it| *it == value)
+            .map(|it| with_edges(it, item.get()));
+        texts.find(|whole| whole.len() > value.len() || value.contains(['\n', '\r']))
+    });
+    let original = original.map(|whole| Text::from(STANDARD.encode(whole)));
+    let line = body(&BatchPut {
+        key: record.key.key.as_deref().map(Text::from),
+        key64: record.key.key64.as_deref().map(Text::from),
+        value: record.value.0.as_deref(),
+        value64: original.or(record.value64.as_deref().map(Text::from)),
+        content_type: record.content_type.as_deref().map(Text::from),
+        ..BatchPut::default()
+    });
+    format!("{}\n", one_line(&line))
 }
 
 /// Returns a value with its surrounding whitespace. A stored file may end with a newline, and a listing embeds the
@@ -194,8 +173,8 @@ fn with_edges<'a>(value: &str, body: &'a str) -> &'a str {
 
 /// Chooses between `value` and `value64`. The bytes win if they are the same JSON in another layout; otherwise the JSON
 /// has been edited and wins. Tools write `null` for a missing field, so `null` replaces only bytes that are JSON.
-fn keep_one(item: &mut LineFields<'_>) -> Result<(), String> {
-    let (Some(value), Some(value64)) = (item.value, &item.value64) else {
+fn keep_one(item: &mut BatchPut<'_>) -> Result<(), String> {
+    let (Some(value), Some(Text(value64))) = (item.value, &item.value64) else {
         return match item.value.is_some() || item.value64.is_some() {
             true => Ok(()),
             false => Err("one of `value` and `value64` is required".to_owned()),
@@ -215,7 +194,14 @@ fn keep_one(item: &mut LineFields<'_>) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use caucus_http_types::kv::Page;
+
     use super::*;
+
+    fn exported(body: &str) -> String {
+        let item = serde_json::from_str::<Page<&RawValue>>(body).unwrap().items[0];
+        to_line(&serde_json::from_str(item.get()).unwrap(), item)
+    }
 
     #[test]
     fn line_with_key_and_value_is_parsed() {
@@ -265,8 +251,7 @@ mod tests {
     fn import_reads_the_lines_that_export_writes() {
         let body = "{\"items\":[{\"key\":\"/a\",\"value\":\"t\",\"content_type\":\"text/plain\",\
                     \"revision\":9,\"version\":2}],\"prefixes\":[],\"revision\":9}";
-        let mut page: ExportPage<'_> = serde_json::from_str(body).unwrap();
-        let text = to_line(&mut page.items[0], body);
+        let text = exported(body);
         let put = "{\"key\":\"/a\",\"value\":\"t\",\"content_type\":\"text/plain\"}";
         assert_eq!(text, format!("{put}\n"));
         let line = parse(1, &text, &KeyRules::default()).unwrap();
@@ -277,10 +262,9 @@ mod tests {
     fn multi_line_json_is_exported_on_one_line_and_round_trips() {
         let value = "{\r\n \"n\": 1.10\n}\n";
         let body = format!(
-            "{{\"items\":[{{\"key\":\"a\",\"value\":{value},\"content_type\":\"application/json\"}}]}}"
+            "{{\"items\":[{{\"key\":\"a\",\"value\":{value},\"content_type\":\"application/json\",\"revision\":9}}],\"revision\":9}}"
         );
-        let mut page: ExportPage<'_> = serde_json::from_str(&body).unwrap();
-        let text = to_line(&mut page.items[0], &body);
+        let text = exported(&body);
         let value64 = STANDARD.encode(value);
         let written = format!(
             "{{\"key\":\"a\",\"value\":{{ \"n\": 1.10 }},\"value64\":\"{value64}\",\"content_type\":\"application/json\"}}\n"

@@ -16,6 +16,8 @@ mod lines;
 mod undo;
 mod verbs;
 
+pub(crate) use self::import::ImportCounts;
+pub(crate) use self::undo::{KeyChange, UndoSummary};
 use crate::fatal::Fatal;
 pub(crate) use caucus_sdk::encoded;
 

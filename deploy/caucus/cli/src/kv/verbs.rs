@@ -5,10 +5,12 @@ use std::io::IsTerminal;
 use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
+use caucus_http_types::kv::{IncrementBody, Record, WasDeleted};
+use caucus_http_types::txn::{Txn, TxnDone, TxnOperation, TxnSpan};
 use caucus_sdk::{encoded, is_altered_by_proxies, key_path};
 use hyper::Method;
 use hyper::header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::client_args::ClientArgs;
@@ -16,7 +18,7 @@ use crate::endpoints::{Ask, Cluster};
 use crate::fatal::Fatal;
 use crate::json::{self, Object};
 use crate::output::{OutputFormat, print_bytes};
-use crate::request::{self, Query, post};
+use crate::request::{self, Query, body, post};
 use crate::terminal::progress;
 use crate::text::read_bytes;
 
@@ -170,29 +172,35 @@ pub(super) async fn del(args: DelArgs) -> Result<(), Fatal> {
 }
 
 async fn del_prefix(prefix: &str, target: &ClientArgs) -> Result<(), Fatal> {
-    let txn = serde_json::json!({ "then": [{ "delete": { "prefix": prefix } }] });
+    let txn = Txn::of(TxnOperation::Delete(TxnSpan {
+        prefix: Some(prefix.into()),
+        ..TxnSpan::default()
+    }));
     let path = format!("/v1/txn?timeout={}", PREFIX_TIMEOUT.as_secs());
     let client = target.cluster.client()?;
-    let request = post(path, txn).wait(PREFIX_TIMEOUT).with_key_fallback();
+    let request = post(path, body(&txn))
+        .wait(PREFIX_TIMEOUT)
+        .with_key_fallback();
     // Releases up to 0.4.0 refuse a large deletion that has an idempotency key.
     let request = client.with_key_if_supported(request).await;
-    let done = progress::during("deleting", client.endpoints().send_for_json(&request)).await;
-    let done = done.map_err(|error| match error.is_retryable() {
+    let done = progress::during("deleting", client.endpoints().send_for(&request)).await;
+    let done: TxnDone = done.map_err(|error| match error.is_retryable() {
         true => Fatal::failed(format!(
             "{error}; keys may have been deleted, and running the command again deletes the rest"
         )),
         false => Fatal::from(error),
     })?;
-    if done["results_forgotten"] == true {
+    if done.results_forgotten {
         return Err(Fatal::failed(format!(
             "the deletion committed at revision {}, but the number of keys is no longer available",
-            done["revision"]
+            done.revision
         )));
     }
-    let deleted = &done["results"][0]["delete"]["deleted"];
-    target
-        .output
-        .print(&serde_json::json!({ "deleted": deleted, "revision": done["revision"] }))
+    let deletions = done.results.into_iter().filter_map(|it| it.delete);
+    target.output.print(&WasDeleted {
+        deleted: deletions.map(|it| it.deleted).sum(),
+        revision: done.revision,
+    })
 }
 
 /// Options of `caucus kv increment`.
@@ -212,10 +220,10 @@ pub struct IncrementArgs {
 
 /// Increments an integer value.
 pub(super) async fn increment(args: IncrementArgs) -> Result<(), Fatal> {
-    let operation = serde_json::json!({ "increment": { "key": args.key, "by": args.by } });
+    let operation = TxnOperation::increment(&args.key, args.by);
     let request = post(
         format!("/v1/kv/{}/increment", encoded(&args.key)),
-        serde_json::json!({ "by": args.by }),
+        body(&IncrementBody { by: Some(args.by) }),
     );
     update(&args.key, request, Some(operation), &args.target).await
 }
@@ -236,14 +244,13 @@ pub struct AppendArgs {
 
 /// Appends to a value.
 pub(super) async fn append_to(args: AppendArgs) -> Result<(), Fatal> {
-    let tail = bytes_of(&args.tail)?;
+    let tail = Bytes::from(bytes_of(&args.tail)?);
     let text = std::str::from_utf8(&tail).ok();
-    let operation =
-        text.map(|text| serde_json::json!({ "append": { "key": args.key, "text": text } }));
+    let operation = text.map(|text| TxnOperation::append(&args.key, text));
     let path = format!("/v1/kv/{}/append", encoded(&args.key));
     update(
         &args.key,
-        Ask::new(Method::POST, path).body(tail),
+        Ask::new(Method::POST, path).body(tail.clone()),
         operation,
         &args.target,
     )
@@ -255,37 +262,31 @@ pub(super) async fn append_to(args: AppendArgs) -> Result<(), Fatal> {
 async fn update(
     key: &str,
     request: Ask,
-    operation: Option<Value>,
+    operation: Option<TxnOperation<'_>>,
     target: &ClientArgs,
 ) -> Result<(), Fatal> {
     let operation = operation.filter(|_| is_altered_by_proxies(key));
-    let txn = operation.map(|operation| serde_json::json!({ "then": [operation] }).to_string());
+    let txn = operation.map(|operation| body(&Txn::of(operation)));
     let txn = txn.filter(|txn| request::check_size("the transaction", txn.len()).is_ok());
     let request = txn.as_ref().map_or(request, |txn| post("/v1/txn", txn));
     let client = target.cluster.client()?;
     let response = client.once_for_text(request.with_key_fallback()).await?;
-    let record = match txn {
-        Some(_) => changed_record(&response),
-        None => Some(&*response),
-    };
-    let record = record.ok_or_else(|| {
-        Fatal::failed(
-            "results_forgotten: the write committed, but its result is no longer available",
-        )
-    })?;
-    let written = json::field(&json::fields(record), "key");
-    match written.and_then(|it| serde_json::from_str::<String>(it.get()).ok()) {
+    let (endpoints, json) = (client.endpoints(), response.get().as_bytes());
+    if txn.is_some() {
+        let done: TxnDone = endpoints.read(json)?;
+        let record = done.results.into_iter().find_map(|result| result.changed);
+        let forgotten =
+            "results_forgotten: the write committed, but its result is no longer available";
+        return target
+            .output
+            .print(&record.ok_or_else(|| Fatal::failed(forgotten))?);
+    }
+    match endpoints.read::<Record>(json)?.key.key {
         Some(written) if written != key => Err(Fatal::failed(format!(
             "a proxy has altered the key, so the write was applied to `{written}`"
         ))),
-        Some(_) | None => target.output.print(&record),
+        Some(_) | None => target.output.print(&response),
     }
-}
-
-/// Returns the record that the only operation of a transaction has changed.
-fn changed_record(response: &RawValue) -> Option<&RawValue> {
-    let results = json::items(json::field(&json::fields(response), "results")?);
-    json::field(&json::fields(results.first()?), "changed")
 }
 
 /// Options of `caucus kv list`.

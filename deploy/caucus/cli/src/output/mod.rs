@@ -100,7 +100,6 @@ mod tests {
                 );
                 let response = json::value_of(text);
                 _ = (
-                    terminal::parse(&response),
                     json::pretty(&response),
                     yaml::text(&response),
                     table::text(&response),

@@ -173,7 +173,7 @@ pub(crate) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
         }
         Command::Watch { path } => {
             let path = at(&path).flag("watch", true);
-            return target.follow(&path.0, Some("revision")).await;
+            return target.follow(&path.0, true).await;
         }
         Command::Set {
             path,

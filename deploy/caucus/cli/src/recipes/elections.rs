@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use caucus_http_types::names::ElectionNames;
 use caucus_sdk::{Leadership, encoded};
 
 use super::held::{HeldResource, acquire, delay_for, finish, hint_at_list};
@@ -56,7 +57,10 @@ pub struct Args {
 /// Runs `caucus elect`. The exit code is that of the command, or 1 if leadership was lost.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let Some(name) = &args.name else {
-        return args.target.print_names("elections").await;
+        return args
+            .target
+            .print_names::<ElectionNames>("/v1/elections")
+            .await;
     };
     let path = format!("/v1/elections/{}", encoded(name));
     if args.leader {
@@ -64,7 +68,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         return args.target.send_and_print(request).await;
     }
     if args.observe {
-        return args.target.follow(&format!("{path}/observe"), None).await;
+        return args.target.follow(&format!("{path}/observe"), false).await;
     }
     hint_at_list("elect", name, &args.command);
     let campaign = args.target.cluster.client()?.election(name);

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use caucus_sdk::Lease;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::request::RecipeArgs;
@@ -33,6 +33,14 @@ pub(super) struct HeldResource<'a> {
     pub(super) lease: &'a Lease,
 }
 
+/// The output for a hold without a command.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HoldOutput {
+    pub(crate) key: String,
+    pub(crate) lease: String,
+    pub(crate) token: u64,
+}
+
 impl HeldResource<'_> {
     /// Runs the command. Without a command, prints the hold and waits for a stop signal. Returns early if the hold
     /// is lost.
@@ -43,7 +51,11 @@ impl HeldResource<'_> {
         mut signals: Signals,
     ) -> Result<HoldEnd, Fatal> {
         let Some((program, arguments)) = command.split_first() else {
-            let shown = json!({"key": self.key, "token": self.token, "lease": self.lease.id()});
+            let shown = HoldOutput {
+                key: self.key.to_owned(),
+                lease: self.lease.id().to_owned(),
+                token: self.token,
+            };
             target.output.print(&shown)?;
             return Ok(tokio::select! {
                 _ = signals.next() => HoldEnd::Done(0),

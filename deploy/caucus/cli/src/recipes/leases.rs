@@ -3,6 +3,7 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
+use caucus_http_types::leases::{LeaseAlive, LeaseGrant};
 use caucus_sdk::encoded;
 use serde_json::value::RawValue;
 use tokio::sync::oneshot;
@@ -10,9 +11,8 @@ use tokio::time::timeout;
 
 use super::request::RecipeArgs;
 use crate::fatal::Fatal;
-use crate::json::Object;
 use crate::output::{OutputFormat, print_bytes};
-use crate::request::{Query, delete, get, post};
+use crate::request::{Query, body, delete, get, post};
 
 /// The number of keepalive responses that wait for blocked output.
 const QUEUED_RESPONSES_MAX: usize = 64;
@@ -63,10 +63,11 @@ pub enum Command {
 pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fatal> {
     match command {
         Command::Grant { ttl, id } => {
-            let body = Object::default().with("ttl", &ttl);
-            let body = body.with_some("lease", id.as_ref()).end();
-            let mut request = post("/v1/leases", body);
-            if id.is_none() {
+            // The server names the limit.
+            let ttl = i64::try_from(ttl).unwrap_or(i64::MAX);
+            let grant = LeaseGrant { ttl, lease: id };
+            let mut request = post("/v1/leases", body(&grant));
+            if grant.lease.is_none() {
                 request = request.with_replaceable_key();
             }
             target.change(request).await
@@ -102,8 +103,8 @@ async fn keep_alive(lease: &str, once: bool, target: &RecipeArgs) -> Result<(), 
         if once {
             return target.output.print(&renewal);
         }
-        let fields = serde_json::from_str(renewal.get()).map_err(Fatal::failed)?;
-        ttl = Duration::from_secs(endpoints.field::<u64>(&fields, "ttl")?.max(1));
+        let alive: LeaseAlive = endpoints.read(renewal.get().as_bytes())?;
+        ttl = Duration::from_secs(alive.ttl.max(1));
         left = ttl - ttl / 3;
         // A full queue drops the response. The next statement reports a printer that has ended.
         _ = output.try_send(renewal);

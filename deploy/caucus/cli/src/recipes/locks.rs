@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use caucus_http_types::locks::{LockHeld, LockQueue};
+use caucus_http_types::names::LockNames;
 use caucus_sdk::{Lock, encoded};
-use serde_json::{Value, json};
 
 use super::held::{HeldResource, acquire, delay_for, finish, hint_at_list};
 use super::request::RecipeArgs;
 use crate::fatal::Fatal;
-use crate::request::{delete, get, post};
+use crate::request::{body, delete, get, post};
 
 /// Options of `caucus lock`.
 #[derive(Debug, clap::Args)]
@@ -73,7 +74,7 @@ pub struct Args {
 /// Runs `caucus lock`. The exit code is that of the command, or 1 if the lock was lost.
 pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let Some(name) = &args.name else {
-        return args.target.print_names("locks").await;
+        return args.target.print_names::<LockNames>("/v1/locks").await;
     };
     let path = format!("/v1/locks/{}", encoded(name));
     if args.show {
@@ -111,37 +112,44 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
 /// idempotency key would also need the group that records its response.
 async fn force(path: &str, lease: &str, target: &RecipeArgs) -> Result<(), Fatal> {
     let client = target.cluster.client()?;
-    let lock = client.endpoints().send_for_json(&get(path)).await?;
-    if let Some(body) = release_body(&lock, lease) {
-        client.once(post(format!("{path}/release"), body)).await?;
+    let lock = client.endpoints().send_for(&get(path)).await?;
+    if let Some(held) = release_body(&lock, lease) {
+        client
+            .once(post(format!("{path}/release"), body(&held)))
+            .await?;
     } else {
         // The server reports a malformed ID or a missing entry.
         let request = delete(format!("{path}/holders/{}", encoded(lease)));
         client.endpoints().send(&request).await?;
     }
-    target.output.print(&Value::Null)
+    target.output.print(&())
 }
 
 /// Returns the key and the token of the first holder or waiter with this lease.
-fn release_body(lock: &Value, lease: &str) -> Option<Value> {
+fn release_body(lock: &LockQueue, lease: &str) -> Option<LockHeld> {
     let id = format!("{lease:0>16}").to_ascii_lowercase();
-    let lists = [lock["holders"].as_array()?, lock["waiters"].as_array()?];
-    let entry = lists.into_iter().flatten().find(|it| it["lease"] == id)?;
-    let key = entry["key"].as_str()?;
-    Some(json!({ "key": key, "token": entry["token"] }))
+    let mut entries = lock.holders.iter().chain(&lock.waiters);
+    let entry = entries.find(|it| it.lease == id)?;
+    Some(LockHeld {
+        key: entry.key.key.clone()?,
+        token: entry.token,
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
     fn a_forced_release_names_the_token_of_its_lease() {
         let entry = |id: u64| json!({"lease": format!("{id:016x}"), "key": "k", "token": id});
         let lock = json!({"holders": [entry(7)], "waiters": [entry(10)]});
+        let lock: LockQueue = serde_json::from_value(lock).unwrap();
         for (lease, token) in [("7", Some(7)), ("0A", Some(10)), ("8", None), ("+7", None)] {
-            let expected = token.map(|token| json!({"key": "k", "token": token}));
-            assert_eq!(release_body(&lock, lease), expected, "{lease}");
+            let held = release_body(&lock, lease).map(|held| (held.key, held.token));
+            assert_eq!(held, token.map(|it| ("k".to_owned(), it)), "{lease}");
         }
     }
 }

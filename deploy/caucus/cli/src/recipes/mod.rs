@@ -22,3 +22,4 @@ mod topics;
 
 pub(crate) use command::run;
 pub use command::{Command, ConfigCommand};
+pub(crate) use held::HoldOutput;

@@ -1,6 +1,8 @@
 //! Sends the requests of the recipe commands and prints their responses.
 
-use serde_json::json;
+use std::collections::BTreeMap;
+
+use caucus_http_types::names::NameListing;
 
 use crate::endpoints::{Ask, Cluster};
 use crate::fatal::Fatal;
@@ -33,18 +35,16 @@ impl RecipeArgs {
         self.output.print(&response)
     }
 
-    /// Prints all names that `/v1/COLLECTION` lists.
-    pub(super) async fn print_names(&self, collection: &str) -> Result<(), Fatal> {
+    /// Prints the names of all pages of a listing.
+    pub(super) async fn print_names<T: NameListing>(&self, path: &str) -> Result<(), Fatal> {
         let endpoints = self.cluster.connect()?;
         let mut names: Vec<String> = Vec::new();
         loop {
-            let path = Query(format!("/v1/{collection}")).with("after", names.last());
-            let page = endpoints.send_for_json(&get(path.0)).await?;
-            let found: Vec<String> = endpoints.field(&page, collection)?;
-            let is_last = found.is_empty() || page["more"] != true;
-            names.extend(found);
-            if is_last {
-                return self.output.print(&json!({ collection: names }));
+            let path = Query(path.to_owned()).with("after", names.last());
+            let page: T = endpoints.send_for(&get(path.0)).await?;
+            names.extend_from_slice(page.names());
+            if page.names().is_empty() || !page.has_more() {
+                return self.output.print(&BTreeMap::from([(T::FIELD, names)]));
             }
         }
     }
@@ -64,9 +64,9 @@ impl RecipeArgs {
         self.output.print(&response)
     }
 
-    /// Prints the messages of a stream until it is interrupted or gets a non-retryable error. `id` names the message
-    /// field that holds the resume position, if there is one.
-    pub(super) async fn follow(&self, path: &str, id: Option<&str>) -> Result<(), Fatal> {
-        stream::follow(&self.cluster, path, id, self.output).await
+    /// Prints the messages of a stream until it is interrupted or gets a non-retryable error. With `resumes`, a new
+    /// connection continues after the revision of the last message.
+    pub(super) async fn follow(&self, path: &str, resumes: bool) -> Result<(), Fatal> {
+        stream::follow(&self.cluster, path, resumes, self.output).await
     }
 }

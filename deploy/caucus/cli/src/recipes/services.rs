@@ -1,12 +1,13 @@
 //! `caucus service`.
 
+use caucus_http_types::Json;
+use caucus_http_types::services::{ServiceCheck, ServiceHeartbeat, ServiceRegister, ServiceStatus};
 use caucus_sdk::encoded;
-use serde_json::value::RawValue;
 
 use super::request::RecipeArgs;
 use crate::fatal::Fatal;
-use crate::json::{Object, value_of};
-use crate::request::{Query, delete, get, post, put};
+use crate::json::value_of;
+use crate::request::{Query, body, delete, get, post, put};
 
 /// The subcommands of `caucus service`.
 #[derive(Debug, clap::Subcommand)]
@@ -98,22 +99,25 @@ pub struct Register {
 }
 
 impl Register {
-    fn body(&self) -> Box<RawValue> {
-        let every = |check: Object| check.with("interval", &self.interval).end();
-        let http = self.http.as_ref();
-        let http = http.map(|path| every(Object::default().with("http", path)));
-        let tcp = self.tcp;
-        let tcp = tcp.map(|port| every(Object::default().with("tcp", &port)));
-        let metadata = self.metadata.as_deref().map(value_of);
-        Object::default()
-            .with("address", &self.address)
-            .with("port", &self.port)
-            .with("tags", &self.tags)
-            .with_some("metadata", metadata.as_ref())
-            .with_some("ttl", self.ttl.as_ref())
-            .with_some("critical_after", self.critical_after.as_ref())
-            .with_some("check", http.or(tcp).as_ref())
-            .end()
+    fn into_body(self) -> ServiceRegister {
+        let has_check = self.http.is_some() || self.tcp.is_some();
+        let check = has_check.then_some(ServiceCheck {
+            http: self.http,
+            tcp: self.tcp,
+            interval: self.interval,
+            timeout: None,
+        });
+        ServiceRegister {
+            address: self.address,
+            port: self.port,
+            tags: self.tags,
+            metadata: Json(self.metadata.as_deref().map(value_of)),
+            // The server names the limit.
+            ttl: self.ttl.map(|ttl| i64::try_from(ttl).unwrap_or(i64::MAX)),
+            critical_after: self.critical_after,
+            check,
+            status: None,
+        }
     }
 }
 
@@ -148,7 +152,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             get(path.with("tag", tag).0)
         }
         Command::Register(args) => {
-            let request = put(of(&args.service, &args.id), args.body());
+            let request = put(of(&args.service, &args.id), body(&args.into_body()));
             return target.change(request.with_replaceable_key()).await;
         }
         Command::Heartbeat {
@@ -157,9 +161,13 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             status,
             note,
         } => {
-            let body = Object::default().with("status", &status);
-            let body = body.with("note", &note).end();
-            post(format!("{}/heartbeat", of(&service, &id)), body).repeatable()
+            let status = Some(match status.as_str() {
+                "warning" => ServiceStatus::Warning,
+                "critical" => ServiceStatus::Critical,
+                _ => ServiceStatus::Passing,
+            });
+            let path = format!("{}/heartbeat", of(&service, &id));
+            post(path, body(&ServiceHeartbeat { status, note })).repeatable()
         }
         Command::Deregister { service, id } => {
             let request = delete(of(&service, &id)).with_replaceable_key();

@@ -5,14 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::limits::REQUEST_BYTES_MAX;
+use caucus_http_types::Json;
+use caucus_http_types::topics::{
+    ConsumerAck, ConsumerFetch, ConsumerMake, Retention, TopicMessage, TopicPublish, TopicSet,
+};
 use caucus_sdk::{TopicStream, encoded};
 use hyper::header::HeaderName;
 use serde_json::value::RawValue;
 
 use super::request::RecipeArgs;
 use crate::fatal::Fatal;
-use crate::json::{Object, value_of};
-use crate::request::{check_size, delete, get, post, put};
+use crate::json::value_of;
+use crate::request::{body, check_size, delete, get, post, put};
 use crate::stdout::has_reader;
 use crate::stream::Message;
 use crate::text;
@@ -95,7 +99,7 @@ Example:
         member: String,
         /// The maximum number of messages.
         #[arg(long, default_value_t = 1, value_name = "N")]
-        count: u64,
+        count: usize,
         /// The visibility timeout, after which unacknowledged messages are redelivered.
         #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = crate::times::duration)]
         visible: Duration,
@@ -132,7 +136,7 @@ pub struct PublishArgs {
     key: String,
 }
 
-#[derive(Debug, clap::Args, serde::Serialize)]
+#[derive(Debug, clap::Args)]
 pub struct RetentionArgs {
     /// The maximum number of messages to retain.
     #[arg(long = "messages", value_name = "N")]
@@ -143,6 +147,17 @@ pub struct RetentionArgs {
     /// The maximum age of retained messages.
     #[arg(long = "age", value_name = "DURATION", value_parser = crate::times::seconds)]
     age_seconds_max: Option<u64>,
+}
+
+impl From<RetentionArgs> for TopicSet {
+    fn from(args: RetentionArgs) -> TopicSet {
+        let retention = Retention {
+            messages_max: args.messages_max,
+            bytes_max: args.bytes_max,
+            age_seconds_max: args.age_seconds_max,
+        };
+        TopicSet { retention }
+    }
 }
 
 fn at(topic: &str) -> String {
@@ -166,8 +181,7 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             key,
         } => return subscribe(&topic, &from, consumer, key.as_deref(), target).await,
         Command::Keep { topic, retention } => {
-            let body = Object::default().with("retention", &retention);
-            let request = put(at(&topic), body.end());
+            let request = put(at(&topic), body(&TopicSet::from(retention)));
             return target.change(request.with_replaceable_key()).await;
         }
         Command::Delete { topic } => return target.change_destructively(delete(at(&topic))).await,
@@ -187,12 +201,13 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             count,
             visible,
         } => {
-            let body = Object::default().with("member", &member);
-            let body = body
-                .with("count", &count)
-                .with("visible", &visible.as_secs_f64())
-                .end();
-            post(format!("{}/fetch", of(&topic, &name)), body).repeatable()
+            let fetch = ConsumerFetch {
+                member,
+                count: Some(count),
+                visible: Some(visible.as_secs_f64()),
+                wait: 0.0,
+            };
+            post(format!("{}/fetch", of(&topic, &name)), body(&fetch)).repeatable()
         }
         Command::Ack {
             topic,
@@ -201,12 +216,10 @@ pub(super) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
             to,
             generation,
         } => {
-            let body = match to {
-                Some(to) => Object::default().with("from", &offset).with("to", &to),
-                None => Object::default().with("offset", &offset),
-            };
+            let (from, offset) = (to.map(|_| offset), to.is_none().then_some(offset));
+            let ack = ConsumerAck { offset, from, to };
             let header = HeaderName::from_static("caucus-generation");
-            post(format!("{}/ack", of(&topic, &name)), body.end())
+            post(format!("{}/ack", of(&topic, &name)), body(&ack))
                 .header(header, &generation.unwrap_or(0).to_string())?
                 .repeatable()
         }
@@ -220,8 +233,8 @@ async fn create_consumer(
     shared: bool,
     target: &RecipeArgs,
 ) -> Result<(), Fatal> {
-    let body = Object::default().with("from", &value_of(from));
-    let request = put(path.clone(), body.with("shared", &shared).end());
+    let from = Json(Some(value_of(from)));
+    let request = put(path.clone(), body(&ConsumerMake { from, shared }));
     let request = request.with_replaceable_key();
     match target.cluster.client()?.once_for_text(request).await {
         Err(error) if error.may_be_own_effect("exists") => target.send_and_print(get(path)).await,
@@ -261,34 +274,35 @@ async fn publish(args: PublishArgs, target: &RecipeArgs) -> Result<(), Fatal> {
             lines.map(str::to_owned).collect()
         }
     };
-    let message = |text: &String| {
-        let message = Object::default().with("key", &args.key);
-        message.with("value", &value_of(text)).end()
-    };
-    let messages: Vec<Box<RawValue>> = messages.iter().map(message).collect();
-    for some in batches(&messages)? {
-        let body = Object::default().with("messages", &some).end();
+    let values: Vec<_> = messages.iter().map(|text| value_of(text)).collect();
+    for batch in batches(&args.key, &values)? {
         let path = format!("{}/messages", at(&args.topic));
-        target.change(post(path, body)).await?;
+        target.change(post(path, body(&batch))).await?;
     }
     Ok(())
 }
 
 /// Divides messages into batches that each fit a request.
-fn batches(messages: &[Box<RawValue>]) -> Result<Vec<Vec<&RawValue>>, Fatal> {
-    const FRAME_BYTES: usize = r#"{"messages":[]}"#.len();
-    let (mut batches, mut bytes) = (Vec::<Vec<&RawValue>>::new(), 0);
-    for (index, message) in messages.iter().enumerate() {
-        let length = message.get().len();
-        check_size(&format!("message {}", index + 1), FRAME_BYTES + length)?;
+fn batches<'a>(key: &str, values: &'a [Box<RawValue>]) -> Result<Vec<TopicPublish<'a>>, Fatal> {
+    let frame_bytes = body(&TopicPublish { messages: vec![] }).len();
+    let (mut batches, mut bytes) = (Vec::<TopicPublish<'a>>::new(), 0);
+    for (index, value) in values.iter().enumerate() {
+        let message = TopicMessage {
+            key: key.to_owned(),
+            value: Some(value),
+            ..TopicMessage::default()
+        };
+        let length = body(&message).len();
+        check_size(&format!("message {}", index + 1), frame_bytes + length)?;
         bytes += ",".len() + length;
         match batches.last_mut() {
-            Some(batch) if batch.len() < MESSAGES_MAX && bytes <= REQUEST_BYTES_MAX => {
-                batch.push(&**message)
+            Some(batch) if batch.messages.len() < MESSAGES_MAX && bytes <= REQUEST_BYTES_MAX => {
+                batch.messages.push(message)
             }
             _ => {
-                batches.push(vec![&**message]);
-                bytes = FRAME_BYTES + length;
+                let messages = vec![message];
+                batches.push(TopicPublish { messages });
+                bytes = frame_bytes + length;
             }
         }
     }
@@ -303,7 +317,10 @@ mod tests {
     fn batches_are_limited_by_count_and_size() {
         let lengths = |count: usize, bytes: usize| {
             let messages = vec![value_of(&"a".repeat(bytes)); count];
-            batches(&messages).map(|all| all.iter().map(Vec::len).collect::<Vec<_>>())
+            let lengths = batches("", &messages)?
+                .into_iter()
+                .map(|it| it.messages.len());
+            Ok::<Vec<_>, Fatal>(lengths.collect())
         };
         assert_eq!(lengths(1001, 1).unwrap(), [1000, 1]);
         assert_eq!(lengths(4, 500_000).unwrap(), [3, 1]);

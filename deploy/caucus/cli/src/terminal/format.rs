@@ -1,16 +1,28 @@
 //! Selects the fields of a response and formats their values.
 
+use caucus_http_types::Json;
 use indicatif::HumanCount;
+use serde::Serialize;
 use serde_json::Value;
-use serde_json::value::RawValue;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::{Tone, units};
-use crate::json::{JsonShape, LEVELS_MAX, field, one_line};
+use crate::json::one_line;
 
-/// A title, the dotted path of a field, and its format. The empty path selects the whole row.
-pub(crate) type Column = (&'static str, &'static str, CellFormat);
+/// A title, the function that selects the value of a row, and the value's format.
+pub(crate) type Column<T> = (&'static str, fn(&T) -> Value, CellFormat);
+
+/// Returns a field as the value of a cell. `None` gives an empty cell.
+pub(crate) fn cell(field: impl Serialize) -> Value {
+    serde_json::to_value(field).unwrap_or_default()
+}
+
+/// Returns a user's value for [`CellFormat::Data`], as JSON text, which preserves its digits and field order.
+pub(crate) fn data_cell(value: &Json, base64: &Option<String>) -> Value {
+    let binary = || Some(format!("base64:{}", base64.as_ref()?));
+    value.get().map(str::to_owned).or_else(binary).into()
+}
 
 /// The presentation of a value.
 #[derive(Clone, Copy)]
@@ -37,8 +49,6 @@ pub(crate) enum CellFormat {
     Seconds,
     /// The age of a time that is given in Unix milliseconds or in RFC 3339.
     Age,
-    /// The result of a function.
-    With(fn(&Value) -> String),
 }
 
 impl CellFormat {
@@ -50,16 +60,8 @@ impl CellFormat {
         )
     }
 
-    /// Formats a field of a row, without escaping. A missing field gives an empty text.
-    pub(crate) fn text(self, row: &Value, path: &str, now_ms: u64) -> String {
-        let value = lookup(row, path);
-        if value.is_null() {
-            if *lookup(row, &format!("{path}_hidden")) == true {
-                return "(hidden)".to_owned();
-            }
-            let binary = lookup(row, &format!("{path}64")).as_str();
-            return binary.map(|it| format!("base64:{it}")).unwrap_or_default();
-        }
+    /// Formats a value, without escaping. Null gives an empty text.
+    pub(crate) fn format(self, value: &Value, now_ms: u64) -> String {
         let number = value.as_f64();
         let text = match self {
             Self::Name | Self::Note | Self::Status => None,
@@ -74,7 +76,6 @@ impl CellFormat {
             Self::Latency => number.map(units::latency),
             Self::Seconds => number.map(|seconds| units::duration(seconds.ceil() as u64)),
             Self::Age => unix_ms(value).map(|ms| units::duration(now_ms.saturating_sub(ms) / 1000)),
-            Self::With(format) => Some(format(value)),
         };
         text.unwrap_or_else(|| plain(value))
     }
@@ -102,17 +103,6 @@ fn unix_ms(time: &Value) -> Option<u64> {
     })
 }
 
-/// Returns the field at a dotted path, or null.
-pub(crate) fn lookup<'a>(value: &'a Value, path: &str) -> &'a Value {
-    path.split_terminator('.')
-        .fold(value, |value, name| &value[name])
-}
-
-/// Returns the items of a list. Any other value has none.
-pub(crate) fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
-}
-
 /// Formats a value without quotes or units.
 pub(crate) fn plain(value: &Value) -> String {
     match value {
@@ -125,38 +115,9 @@ pub(crate) fn plain(value: &Value) -> String {
     }
 }
 
-/// Parses a response. Each user's value becomes a string of its JSON text, which preserves its digits and field order.
-pub(crate) fn parse(response: &RawValue) -> Value {
-    parse_level(response, 0)
-}
-
-fn parse_level(json: &RawValue, level: usize) -> Value {
-    if level > LEVELS_MAX {
-        return json.get().into();
-    }
-    match JsonShape::of(json) {
-        JsonShape::Object(fields) => {
-            let is_difference = field(&fields, "at").is_some();
-            let parsed = fields.into_iter().map(|(name, value)| match name.as_str() {
-                "value" | "metadata" | "schema" => (name, value.get().into()),
-                "from" | "to" if is_difference => (name, value.get().into()),
-                _ => (name, parse_level(value, level + 1)),
-            });
-            Value::Object(parsed.collect())
-        }
-        JsonShape::Array(items) => items
-            .iter()
-            .map(|item| parse_level(item, level + 1))
-            .collect(),
-        JsonShape::Text(text) => text.into(),
-        JsonShape::Plain(text) => serde_json::from_str(text).unwrap_or_else(|_| text.into()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::value_of;
 
     #[test]
     fn values_are_shown_verbatim() {
@@ -171,16 +132,15 @@ mod tests {
             (r#"{"value64":"/w=="}"#, "base64:/w=="),
             ("{}", ""),
         ] {
-            assert_eq!(
-                CellFormat::Data.text(&parse(&value_of(row)), "value", 0),
-                shown
-            );
+            let row: caucus_http_types::kv::Record = serde_json::from_str(row).unwrap();
+            let value = data_cell(&row.value, &row.value64);
+            assert_eq!(CellFormat::Data.format(&value, 0), shown);
         }
     }
 
     #[test]
     fn ages_accept_both_time_formats_and_clock_skew() {
-        let age = |time: Value| CellFormat::Age.text(&time, "", 90_000);
+        let age = |time: Value| CellFormat::Age.format(&time, 90_000);
         assert_eq!(age("1970-01-01T00:01:00Z".into()), "30s");
         assert_eq!(age(0.into()), "1m30s");
         assert_eq!(age(99_000.into()), "0s");

@@ -9,7 +9,7 @@ pub(crate) mod units;
 
 pub(crate) use caucus_process::escape::{escape_bytes, escape_line};
 pub use caucus_process::stdout::is_active;
-pub(crate) use format::{CellFormat, Column, items, lookup, parse, plain};
+pub(crate) use format::{CellFormat, Column, cell, data_cell, plain};
 pub(crate) use screen::{Screen, Tone};
 pub use streams::print_notice;
 pub(crate) use streams::{can_redraw, prompt, say, size, stderr_is_active};

@@ -1,10 +1,9 @@
 //! Builds terminal output. Every method escapes the text that it receives, so a view cannot emit control sequences.
 
 use console::{Style, measure_text_width};
-use serde_json::Value;
 
 use super::streams::{has_color, size};
-use super::{Column, escape_bytes, escape_line};
+use super::{CellFormat, Column, escape_bytes, escape_line};
 use crate::clock::unix_ms;
 use crate::fatal::Fatal;
 use crate::output::print_verbatim;
@@ -131,11 +130,15 @@ impl Screen {
     }
 
     /// Appends one labelled line for each field that has a value.
-    pub(crate) fn fields(&mut self, object: &Value, columns: &[Column]) {
-        let lines = columns
-            .iter()
-            .map(|(label, path, format)| (label, format, format.text(object, path, self.now_ms)));
-        let lines: Vec<_> = lines.filter(|(_, _, text)| !text.is_empty()).collect();
+    pub(crate) fn fields<T>(&mut self, object: &T, columns: &[Column<T>]) {
+        let line = |&(label, select, format): &Column<T>| {
+            (label, format, format.format(&select(object), self.now_ms))
+        };
+        self.labelled(columns.iter().map(line).collect());
+    }
+
+    fn labelled(&mut self, mut lines: Vec<(&str, CellFormat, String)>) {
+        lines.retain(|(_, _, text)| !text.is_empty());
         let width = lines
             .iter()
             .map(|(label, ..)| label.len())

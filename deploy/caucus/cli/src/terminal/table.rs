@@ -1,7 +1,6 @@
 //! Lays out a table for the width of the terminal.
 
 use console::{measure_text_width, truncate_str};
-use serde_json::Value;
 
 use super::{CellFormat, Column, Screen, Tone, escape_line};
 
@@ -24,16 +23,29 @@ impl FilledColumn {
 
 impl Screen {
     /// Appends a table, unless it has no rows. Columns without any value are omitted.
-    pub(crate) fn table(&mut self, rows: &[Value], columns: &[Column]) {
-        let mut columns: Vec<_> = columns
-            .iter()
-            .filter_map(|column| self.fill(rows, column))
-            .collect();
+    pub(crate) fn table<T>(&mut self, rows: &[T], columns: &[Column<T>]) {
+        let fill = |&(title, select, format): &Column<T>| {
+            let text = |row| format.format(&select(row), self.now_ms);
+            self.fill(title, format, rows.iter().map(text).collect())
+        };
+        self.lay_out(rows.len(), columns.iter().filter_map(fill).collect());
+    }
+
+    /// Appends a table below a caption, unless it has no rows.
+    pub(crate) fn section<T>(&mut self, caption: &str, rows: &[T], columns: &[Column<T>]) {
+        if !rows.is_empty() {
+            self.gap();
+            self.line(Tone::Faint, caption);
+            self.table(rows, columns);
+        }
+    }
+
+    fn lay_out(&mut self, rows: usize, mut columns: Vec<FilledColumn>) {
         if columns.is_empty() {
             return;
         }
         shrink(&mut columns, self.width);
-        for row in 0..=rows.len() {
+        for row in 0..=rows {
             let cells: Vec<_> = columns
                 .iter()
                 .map(|column| self.cell(column, row))
@@ -43,19 +55,8 @@ impl Screen {
         }
     }
 
-    /// Appends a table below a caption, unless it has no rows.
-    pub(crate) fn section(&mut self, caption: &str, rows: &[Value], columns: &[Column]) {
-        if !rows.is_empty() {
-            self.gap();
-            self.line(Tone::Faint, caption);
-            self.table(rows, columns);
-        }
-    }
-
-    fn fill(&self, rows: &[Value], &(title, path, format): &Column) -> Option<FilledColumn> {
-        let texts = rows
-            .iter()
-            .map(|row| escape_line(&format.text(row, path, self.now_ms)));
+    fn fill(&self, title: &str, format: CellFormat, texts: Vec<String>) -> Option<FilledColumn> {
+        let texts = texts.iter().map(|text| escape_line(text));
         let cells = std::iter::once(title.to_uppercase()).chain(texts).collect();
         let mut column = FilledColumn {
             format,
@@ -108,7 +109,7 @@ fn shrink(columns: &mut [FilledColumn], width: usize) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::CellFormat::{Bytes, Name, Note};
     use super::*;
@@ -118,9 +119,9 @@ mod tests {
         screen.table(
             rows,
             &[
-                ("Key", "k", Name),
-                ("Size", "s", Bytes),
-                ("Note", "n", Note),
+                ("Key", |it| it["k"].clone(), Name),
+                ("Size", |it| it["s"].clone(), Bytes),
+                ("Note", |it| it["n"].clone(), Note),
             ],
         );
         screen.out

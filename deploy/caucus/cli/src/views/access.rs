@@ -1,110 +1,118 @@
 //! Views of authentication, users, roles, quotas and contexts.
 
-use serde_json::Value;
+use caucus_http_types::accounts::{Auth, Permission, Quota, Role, User};
 
 use super::view::{CommandView, Renderer};
-use crate::terminal::CellFormat::{Bytes, Count, Name, Note, With};
-use crate::terminal::{Column, items};
+use crate::context::ListedContext;
+use crate::terminal::CellFormat::{Bytes, Count, Name, Note};
+use crate::terminal::{Column, cell};
 
 pub(super) const VIEWS: &[(&str, Renderer)] = &[
-    ("auth status", auth),
+    ("auth status", |v| v.show(auth)),
     ("auth enable", |v| v.say("Authentication is enabled.")),
     ("auth disable", |v| v.say("Authentication is disabled.")),
-    ("user list", |v| v.list("", USER, "No users exist.")),
-    ("user get", |v| v.fields(USER)),
+    ("user list", |v| {
+        v.show(|v, all: &Vec<_>| v.list(all, USER, "No users exist."))
+    }),
+    ("user get", |v| v.show(|v, it| v.screen.fields(it, USER))),
     ("user set", |v| v.say("User {$name} was saved.")),
     ("user delete", |v| v.say("User {$name} was deleted.")),
-    ("role list", roles),
-    ("role get", role),
+    ("role list", |v| v.show(|v, all: &Vec<_>| roles(v, all))),
+    ("role get", |v| v.show(role)),
     ("role set", |v| v.say("Role {$name} was saved.")),
     ("role delete", |v| v.say("Role {$name} was deleted.")),
-    ("quota list", |v| v.list("", QUOTA, "No quotas are set.")),
+    ("quota list", |v| {
+        v.show(|v, all: &Vec<_>| v.list(all, QUOTA, "No quotas are set."))
+    }),
     ("quota set", |v| v.say("The quota on {$prefix} was set.")),
     ("quota remove", |v| {
         v.say("The prefix {$prefix} now has no quota.")
     }),
     ("context list", |v| {
-        v.list(
-            "",
-            CONTEXT,
-            "No contexts exist. `caucus context set` creates one.",
-        )
+        let if_empty = "No contexts exist. `caucus context set` creates one.";
+        v.show(|v, all: &Vec<_>| v.list(all, CONTEXT, if_empty))
     }),
 ];
 
-const USER: &[Column] = &[
-    ("User", "name", Name),
-    ("Roles", "roles", Name),
-    ("Password", "has_password", Name),
-    ("SASL", "sasl", Name),
+const USER: &[Column<User>] = &[
+    ("User", |it| cell(&it.name), Name),
+    ("Roles", |it| cell(&it.roles), Name),
+    ("Password", |it| cell(it.has_password), Name),
+    ("SASL", |it| cell(it.sasl), Name),
 ];
 
-const ROLE: &[Column] = &[
-    ("Role", "name", Name),
-    ("Duty", "duty", Name),
-    ("Privileges", "privileges", Name),
-    ("Requests/s", "limits.requests_per_s", Count),
-    ("Watches", "limits.watches", Count),
-    ("Leases", "limits.leases", Count),
-    ("Bytes/s", "limits.bytes_per_s", Bytes),
-    ("Scanned/s", "limits.scanned_bytes_per_s", Bytes),
-    ("Expensive", "limits.expensive_requests", Count),
-    ("Connections", "limits.connections", Count),
-    ("Permissions", "summary", Note),
+const ROLE: &[Column<Role>] = &[
+    ("Role", |it| cell(&it.name), Name),
+    ("Duty", |it| cell(&it.duty), Name),
+    ("Privileges", |it| cell(&it.privileges), Name),
+    ("Requests/s", |it| cell(it.limits.requests_per_s), Count),
+    ("Watches", |it| cell(it.limits.watches), Count),
+    ("Leases", |it| cell(it.limits.leases), Count),
+    ("Bytes/s", |it| cell(it.limits.bytes_per_s), Bytes),
+    ("Scanned/s", |it| cell(it.limits.scanned_bytes_per_s), Bytes),
+    ("Expensive", |it| cell(it.limits.expensive_requests), Count),
+    ("Connections", |it| cell(it.limits.connections), Count),
 ];
 
-const QUOTA: &[Column] = &[
-    ("Prefix", "prefix", Name),
-    ("Keys", "used.keys", Count),
-    ("Key limit", "keys", Count),
-    ("Size", "used.bytes", Bytes),
-    ("Size limit", "bytes", Bytes),
+const PERMISSION: &[Column<Permission>] = &[
+    ("Access", |it| cell(&it.access), Name),
+    ("Keys", |it| cell(keys(it)), Name),
 ];
 
-const CONTEXT: &[Column] = &[
-    ("Context", "name", Name),
-    ("Current", "current", Name),
-    ("User", "user", Name),
-    ("Endpoints", "endpoints", Note),
+const QUOTA: &[Column<Quota>] = &[
+    ("Prefix", |it| cell(it.prefix.to_string()), Name),
+    ("Keys", |it| cell(it.used.as_ref().map(|it| it.keys)), Count),
+    ("Key limit", |it| cell(it.keys), Count),
+    (
+        "Size",
+        |it| cell(it.used.as_ref().map(|it| it.bytes)),
+        Bytes,
+    ),
+    ("Size limit", |it| cell(it.bytes), Bytes),
 ];
 
-fn auth(v: &mut CommandView<'_>) {
-    match v.response["enabled"] == true {
+const CONTEXT: &[Column<ListedContext>] = &[
+    ("Context", |it| cell(&it.name), Name),
+    ("Current", |it| cell(it.current), Name),
+    ("User", |it| cell(&it.user), Name),
+    ("Endpoints", |it| cell(&it.endpoints), Note),
+];
+
+fn auth(v: &mut CommandView<'_>, auth: &Auth) {
+    const CALLER: &[Column<Auth>] = &[
+        ("User", |it| cell(&it.user), Name),
+        ("Duty", |it| cell(&it.duty), Name),
+    ];
+    match auth.enabled {
         true => v.say("Authentication is enabled."),
         false => v.say("Authentication is disabled."),
     }
-    if v.response["user"].is_string() {
-        v.fields(&[("User", "user", Name), ("Duty", "duty", Name)]);
+    if auth.user.is_some() {
+        v.screen.fields(auth, CALLER);
     }
 }
 
-fn roles(v: &mut CommandView<'_>) {
-    let mut roles = v.rows("").to_vec();
-    for role in roles.iter_mut().filter(|role| role.is_object()) {
-        let summary = |it| format!("{} {}", Name.text(it, "access", 0), keys(it));
-        role["summary"] = items(&role["permissions"]).iter().map(summary).collect();
-    }
-    match roles.is_empty() {
-        true => v.say("No roles exist."),
-        false => v.screen.table(&roles, ROLE),
-    }
+fn roles(v: &mut CommandView<'_>, roles: &[Role]) {
+    const SUMMARY: &[Column<Role>] = &[("Permissions", |it| cell(summary(it)), Note)];
+    v.list(roles, &[ROLE, SUMMARY].concat(), "No roles exist.");
 }
 
-fn role(v: &mut CommandView<'_>) {
-    v.fields(ROLE);
+fn summary(role: &Role) -> Vec<String> {
+    let permissions = role.permissions.iter();
+    Vec::from_iter(permissions.map(|it| format!("{} {}", it.access, keys(it))))
+}
+
+fn role(v: &mut CommandView<'_>, role: &Role) {
+    v.screen.fields(role, ROLE);
     v.screen.gap();
-    let columns = [("Access", "access", Name), ("Keys", "", With(keys))];
-    v.list(
-        "permissions",
-        &columns,
-        "The role has no permissions on keys.",
-    );
+    let if_empty = "The role has no permissions on keys.";
+    v.list(&role.permissions, PERMISSION, if_empty);
 }
 
 /// Describes the keys that a permission covers.
-fn keys(permission: &Value) -> String {
-    let [key, prefix, from, to] =
-        ["key", "prefix", "from", "to"].map(|name| Name.text(permission, name, 0));
+fn keys(permission: &Permission) -> String {
+    let (key, prefix) = (permission.key.to_string(), &permission.prefix);
+    let (from, to) = (permission.from.to_string(), permission.to.to_string());
     match (key.is_empty(), from.is_empty(), to.is_empty()) {
         (false, ..) => key,
         (true, true, true) => format!("{prefix}*"),

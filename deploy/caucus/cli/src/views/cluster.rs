@@ -1,16 +1,20 @@
 //! Views of the cluster, its nodes and its groups.
 
-use serde_json::Value;
+use caucus_http_types::activity::NodeName;
+use caucus_http_types::cluster::{
+    Cluster, Group, GroupLeader, Node, NodeRoles, Operated, Replica, ReplicaOfNode, ReplicaRole,
+};
 
 use super::health;
 use super::view::{CommandView, Renderer};
-use crate::terminal::CellFormat::{Bytes, Count, Name, Share, Status, With};
-use crate::terminal::{Column, items, plain, units};
+use crate::cluster::names::WithNames;
+use crate::terminal::CellFormat::{Bytes, Count, Name, Share, Status};
+use crate::terminal::{Column, cell, units};
 
 pub(super) const VIEWS: &[(&str, Renderer)] = &[
     ("cluster", cluster),
-    ("node list", |v| v.list("", NODES, "No nodes have joined.")),
-    ("node show", node),
+    ("node list", |v| v.show(nodes)),
+    ("node show", |v| v.show(node)),
     ("node drain", |v| {
         v.started("Node {$node} is draining.", FOLLOW_NODE)
     }),
@@ -24,11 +28,13 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
     }),
     ("node remove", remove_node),
     ("group list", |v| {
-        v.screen.table(&groups(v.rows("")), GROUPS)
+        v.show(|v, groups: &Vec<Group>| v.screen.table(groups, GROUPS))
     }),
-    ("group show", group),
+    ("group show", |v| v.show(group)),
     ("group transfer-leader", |v| {
-        v.say("Node {leader} leads group {group}.")
+        v.show(|v, GroupLeader { group, leader }: &GroupLeader| {
+            v.say_text(format!("Node {leader} leads group {group}."))
+        })
     }),
     ("group move-replica", |v| {
         v.started(
@@ -62,84 +68,143 @@ const FOLLOW_NODE: &str = "`caucus node show {$node}` lists its remaining replic
 const FOLLOW_GROUP: &str = "`caucus group show {$group}` shows the progress.";
 pub(super) const FOLLOW_MOVES: &str = "`caucus rebalance` shows the progress.";
 
-const NODES: &[Column] = &[
-    ("Node", "node", Name),
-    ("Name", "name", Name),
-    ("State", "state", Status),
-    ("Address", "client_address", Name),
-    ("Zone", "zone", Name),
-    ("Replicas", "replicas", Count),
-    ("Leads", "leads", Count),
-    ("Disk free", "free_bytes", Bytes),
-    ("Release", "release", Name),
-    ("Commit", "build_commit", Name),
+struct NamedNode {
+    node: Node,
+    name: Option<String>,
+}
+
+const NODES: &[Column<NamedNode>] = &[
+    ("Node", |it| cell(it.node.node), Name),
+    ("Name", |it| cell(&it.name), Name),
+    ("State", |it| cell(&it.node.state), Status),
+    ("Address", |it| cell(&it.node.client_address), Name),
+    ("Zone", |it| cell(&it.node.zone), Name),
+    ("Replicas", |it| cell(it.node.replicas), Count),
+    ("Leads", |it| cell(it.node.leads), Count),
+    ("Disk free", |it| cell(it.node.free_bytes), Bytes),
+    ("Release", |it| cell(&it.node.release), Name),
+    ("Commit", |it| cell(&it.node.build_commit), Name),
 ];
 
-const GROUPS: &[Column] = &[
-    ("Group", "group", With(group_name)),
-    ("State", "state", Status),
-    ("Leader", "leader", Name),
-    ("Nodes", "replicas", With(replica_nodes)),
-    ("Vnodes", "vnodes", Count),
-    ("Share", "arc_share", Share),
+const NODE: &[Column<NamedNode>] = &[
+    ("Node", |it| cell(it.node.node), Name),
+    ("Name", |it| cell(&it.name), Name),
+    ("State", |it| cell(&it.node.state), Status),
+    (
+        "Last heartbeat",
+        |it| cell(it.node.silent_ms.map(ago)),
+        Name,
+    ),
+    ("Client address", |it| cell(&it.node.client_address), Name),
+    ("Peer address", |it| cell(&it.node.peer_address), Name),
+    ("Zone", |it| cell(&it.node.zone), Name),
+    ("Roles", |it| cell(roles(&it.node.roles)), Name),
+    ("Placement replica", |it| cell(it.node.in_placement), Name),
+    ("Disk used", |it| cell(it.node.disk_bytes), Bytes),
+    ("Set aside", |it| cell(it.node.set_aside_bytes), Bytes),
+    ("Disk free", |it| cell(it.node.free_bytes), Bytes),
+    ("Release", |it| cell(&it.node.release), Name),
+    ("Commit", |it| cell(&it.node.build_commit), Name),
+    ("Format level", |it| cell(it.node.level), Name),
+];
+
+const REPLICAS_OF_NODE: &[Column<ReplicaOfNode>] = &[
+    ("Group", |it| cell(it.group), Name),
+    ("Replica", |it| cell(it.replica), Name),
+    ("Leader", |it| cell(it.leads), Name),
+    ("Lag", |it| cell(it.behind), Count),
+    ("Stopped", |it| cell(&it.stopped), Status),
+];
+
+/// The placement group has no share of the ring.
+const GROUPS: &[Column<Group>] = &[
+    ("Group", |it| cell(group_name(it.group)), Name),
+    ("State", |it| cell(condition(it)), Status),
+    ("Leader", |it| cell(it.leader), Name),
+    ("Nodes", |it| cell(replica_nodes(&it.replicas)), Name),
+    (
+        "Vnodes",
+        |it| cell((it.group != 0).then_some(it.vnodes)),
+        Count,
+    ),
+    (
+        "Share",
+        |it| cell((it.group != 0).then_some(it.arc_share)),
+        Share,
+    ),
+];
+
+const REPLICAS: &[Column<Replica>] = &[
+    ("Node", |it| cell(it.node), Name),
+    ("Replica", |it| cell(it.replica), Name),
+    ("Role", |it| cell(&it.role), Status),
+    ("Address", |it| cell(&it.client_address), Name),
+    ("Lag", |it| cell(it.behind), Count),
+    ("Stopped", |it| cell(&it.stopped), Status),
+];
+
+const CLUSTER: &[Column<Cluster>] = &[
+    ("Cluster ID", |it| cell(&it.cluster_id), Name),
+    ("Format level", |it| cell(it.level), Name),
+    ("Epoch", |it| cell(it.epoch), Name),
+    (
+        "Replication factor",
+        |it| cell(it.replication.as_ref().map(|it| it.factor)),
+        Name,
+    ),
+    (
+        "Placement nodes",
+        |it| cell(replica_nodes(&it.placement.replicas)),
+        Name,
+    ),
 ];
 
 fn cluster(v: &mut CommandView<'_>) {
     match v.argument("what").as_str() {
-        "upgrade" => v.say("The cluster is at format level {level}."),
+        "upgrade" => v.show(|v, Operated { level, .. }: &Operated| {
+            v.say_text(format!("The cluster is at format level {level}."))
+        }),
         "replication" => v.started(
             "The replication factor is now {$factor}.",
             "`caucus group list` shows the replicas of each group.",
         ),
-        "status" => health::status(v),
-        _ => {
-            health::status(v);
-            v.screen.gap();
-            v.fields(&[
-                ("Cluster ID", "cluster_id", Name),
-                ("Format level", "level", Name),
-                ("Epoch", "epoch", Name),
-                ("Replication factor", "replication.factor", Name),
-                ("Placement nodes", "placement.replicas", With(replica_nodes)),
-            ]);
-            v.section("Nodes", "nodes", NODES);
-            v.screen
-                .section("Data groups", &groups(v.rows("groups")), GROUPS);
-        }
+        "status" => v.show(health::status),
+        _ => v.show(overview),
     }
 }
 
-fn node(v: &mut CommandView<'_>) {
-    v.fields(&[
-        ("Node", "node", Name),
-        ("Name", "name", Name),
-        ("State", "state", Status),
-        ("Last heartbeat", "silent_ms", With(ago)),
-        ("Client address", "client_address", Name),
-        ("Peer address", "peer_address", Name),
-        ("Zone", "zone", Name),
-        ("Roles", "roles", With(roles)),
-        ("Placement replica", "in_placement", Name),
-        ("Disk used", "disk_bytes", Bytes),
-        ("Set aside", "set_aside_bytes", Bytes),
-        ("Disk free", "free_bytes", Bytes),
-        ("Release", "release", Name),
-        ("Commit", "build_commit", Name),
-        ("Format level", "level", Name),
-    ]);
+fn overview(v: &mut CommandView<'_>, shown: &WithNames<Cluster>) {
+    let cluster = &shown.response;
+    health::status(v, cluster);
     v.screen.gap();
-    let columns = [
-        ("Group", "group", Name),
-        ("Replica", "replica", Name),
-        ("Leader", "leads", Name),
-        ("Lag", "behind", Count),
-        ("Stopped", "stopped", Status),
-    ];
+    v.screen.fields(cluster, CLUSTER);
+    let nodes = Vec::from_iter(cluster.nodes.iter().map(|it| named(it, &shown.names)));
+    v.screen.section("Nodes", &nodes, NODES);
+    v.screen.section("Data groups", &cluster.groups, GROUPS);
+}
+
+fn nodes(v: &mut CommandView<'_>, shown: &WithNames<Vec<Node>>) {
+    let nodes = Vec::from_iter(shown.response.iter().map(|it| named(it, &shown.names)));
+    v.list(&nodes, NODES, "No nodes have joined.");
+}
+
+fn node(v: &mut CommandView<'_>, shown: &WithNames<Node>) {
+    v.screen.fields(&named(&shown.response, &shown.names), NODE);
+    v.screen.gap();
+    let replicas = shown.response.groups.as_deref().unwrap_or_default();
     v.list(
-        "groups",
-        &columns,
+        replicas,
+        REPLICAS_OF_NODE,
         "The node has no replicas of data groups.",
     );
+}
+
+fn named(node: &Node, names: &[NodeName]) -> NamedNode {
+    let found = names.iter().find(|it| it.node == node.node);
+    NamedNode {
+        node: node.clone(),
+        name: found.and_then(|it| it.name.clone()),
+    }
 }
 
 fn undrain(v: &mut CommandView<'_>) {
@@ -156,17 +221,9 @@ fn remove_node(v: &mut CommandView<'_>) {
     }
 }
 
-fn group(v: &mut CommandView<'_>) {
-    v.screen.fields(&summarized(v.response), GROUPS);
-    let columns = [
-        ("Node", "node", Name),
-        ("Replica", "replica", Name),
-        ("Role", "role", Status),
-        ("Address", "client_address", Name),
-        ("Lag", "behind", Count),
-        ("Stopped", "stopped", Status),
-    ];
-    v.section("Replicas", "replicas", &columns);
+fn group(v: &mut CommandView<'_>, group: &Group) {
+    v.screen.fields(group, GROUPS);
+    v.screen.section("Replicas", &group.replicas, REPLICAS);
 }
 
 fn add_groups(v: &mut CommandView<'_>) {
@@ -187,54 +244,50 @@ fn remove_group(v: &mut CommandView<'_>) {
     }
 }
 
-fn groups(rows: &[Value]) -> Vec<Value> {
-    rows.iter().map(summarized).collect()
-}
-
-/// Returns a group with its most urgent condition as its state.
-fn summarized(group: &Value) -> Value {
-    let mut fields = group.as_object().cloned().unwrap_or_default();
-    let state = if group["leader"].is_null() {
-        "no leader".to_owned()
-    } else if items(&group["replicas"])
-        .iter()
-        .any(|it| it["stopped"].is_string())
-    {
-        "replica stopped".to_owned()
-    } else if group["change"].is_object() {
-        "changing replicas".to_owned()
+/// Returns the most urgent condition of a group.
+fn condition(group: &Group) -> &str {
+    let has_stopped = |it: &Replica| matches!(it.stopped, Some(Some(_)));
+    if group.leader.is_none() {
+        "no leader"
+    } else if group.replicas.iter().any(has_stopped) {
+        "replica stopped"
+    } else if group.change.is_some() {
+        "changing replicas"
     } else {
-        plain(&group["state"])
-    };
-    fields.insert("state".to_owned(), state.into());
-    if group["group"] == 0 {
-        fields.retain(|name, _| name != "vnodes" && name != "arc_share");
-    }
-    fields.into()
-}
-
-pub(super) fn group_name(id: &Value) -> String {
-    match id.as_u64() {
-        Some(0) => "0 (placement)".to_owned(),
-        _ => plain(id),
+        group.state.as_str()
     }
 }
 
-pub(super) fn replica_nodes(replicas: &Value) -> String {
-    let mut replicas: Vec<_> = items(replicas).iter().collect();
-    replicas.sort_by_key(|it| it["node"].as_u64());
-    let nodes = replicas.iter().map(|it| match it["role"].as_str() {
-        Some("voter") | None => plain(&it["node"]),
-        Some(role) => format!("{} ({role})", it["node"]),
-    });
-    plain(&nodes.collect())
+pub(super) fn group_name(id: u32) -> String {
+    match id {
+        0 => "0 (placement)".to_owned(),
+        _ => id.to_string(),
+    }
 }
 
-fn roles(roles: &Value) -> String {
-    let names = ["router", "shard", "placement"].into_iter();
-    plain(&names.filter(|name| roles[name] == true).collect())
+pub(super) fn replica_nodes(replicas: &[Replica]) -> String {
+    let mut replicas = Vec::from_iter(replicas);
+    replicas.sort_by_key(|it| it.node);
+    let nodes = replicas
+        .iter()
+        .map(|it| match it.role == ReplicaRole::Voter {
+            true => it.node.to_string(),
+            false => format!("{} ({})", it.node, it.role),
+        });
+    Vec::from_iter(nodes).join(", ")
 }
 
-fn ago(ms: &Value) -> String {
-    units::duration(ms.as_u64().unwrap_or(0) / 1000) + " ago"
+fn roles(roles: &NodeRoles) -> Vec<&'static str> {
+    let all = [
+        ("router", roles.router),
+        ("shard", roles.shard),
+        ("placement", roles.placement),
+    ];
+    all.into_iter()
+        .filter_map(|(name, has)| has.then_some(name))
+        .collect()
+}
+
+fn ago(ms: u64) -> String {
+    units::duration(ms / 1000) + " ago"
 }

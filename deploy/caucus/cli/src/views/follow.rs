@@ -1,141 +1,139 @@
 //! Views of follower mode.
 
-use serde_json::Value;
+use caucus_http_types::follow::{FollowDifference, FollowPhase, FollowStatus, FollowSummary};
 
 use super::health::{bullet, remedy};
 use super::view::{CommandView, Renderer};
+use crate::follow::Comparison;
 use crate::terminal::CellFormat::{Age, Latency, Name};
-use crate::terminal::{Column, Tone, plain};
+use crate::terminal::{Column, Tone, cell, units};
 
 pub(super) const VIEWS: &[(&str, Renderer)] = &[
-    ("follow etcd", status),
-    ("follow caucus", status),
-    ("follow status", status),
-    ("follow promote", status),
-    ("follow stop", status),
-    ("follow detach", status),
-    ("follow verify", verify),
+    ("follow etcd", |v| v.show(status)),
+    ("follow caucus", |v| v.show(status)),
+    ("follow status", |v| v.show(status)),
+    ("follow promote", |v| v.show(status)),
+    ("follow stop", |v| v.show(status)),
+    ("follow detach", |v| v.show(status)),
+    ("follow verify", |v| v.show(verify)),
 ];
 
-const STATUS: &[Column] = &[
-    ("Phase", "phase", Name),
-    ("Source", "kind", Name),
-    ("Source URLs", "endpoints", Name),
-    ("Revision", "revision", Name),
-    ("Source revision", "source_revision", Name),
-    ("Lag", "lag_ms", Latency),
-    ("Recovery point age", "recovery_lag_ms", Latency),
-    ("Successor", "successor", Name),
-    ("Last shared revision", "diverged_at", Name),
-    ("Failing for", "problem_since", Age),
+const STATUS: &[Column<FollowStatus>] = &[
+    ("Phase", |it| cell(&it.phase), Name),
+    ("Source", |it| cell(&it.kind), Name),
+    ("Source URLs", |it| cell(&it.endpoints), Name),
+    ("Revision", |it| cell(it.revision), Name),
+    ("Source revision", |it| cell(it.source_revision), Name),
+    ("Lag", |it| cell(it.lag_ms), Latency),
+    ("Recovery point age", |it| cell(it.recovery_lag_ms), Latency),
+    ("Successor", |it| cell(&it.successor), Name),
+    ("Last shared revision", |it| cell(it.diverged_at), Name),
+    ("Failing for", |it| cell(&it.problem_since), Age),
+];
+
+const DIFFERENCE: &[Column<FollowDifference>] = &[
+    ("Key", |it| cell(it.key.to_string()), Name),
+    ("Difference", |it| cell(&it.what), Name),
 ];
 
 /// Returns the meaning of a phase, with the next step.
-fn meaning(status: &Value) -> &'static str {
-    let has_blockers = status["blockers"]
-        .as_array()
-        .is_some_and(|it| !it.is_empty());
-    match status["phase"].as_str().unwrap_or_default() {
-        "primary" if status["kind"].is_null() => "This cluster is a primary, and follows no store.",
-        "primary" => "This cluster is a primary, and is reporting that to its former source.",
-        "copying" => "This cluster is copying its source, and serves no keys yet.",
-        "following" if !status["problem"].is_null() => "This follower may lack recent changes.",
-        "following" if has_blockers => "This cluster follows its source.",
-        "following" => {
+fn meaning(status: &FollowStatus) -> &'static str {
+    match status.phase {
+        FollowPhase::Primary if status.kind.is_none() => {
+            "This cluster is a primary, and follows no store."
+        }
+        FollowPhase::Primary => {
+            "This cluster is a primary, and is reporting that to its former source."
+        }
+        FollowPhase::Copying => "This cluster is copying its source, and serves no keys yet.",
+        FollowPhase::Following if status.problem.is_some() => {
+            "This follower may lack recent changes."
+        }
+        FollowPhase::Following if !status.blockers.is_empty() => "This cluster follows its source.",
+        FollowPhase::Following => {
             "This cluster follows its source. `caucus follow promote` makes it the primary."
         }
-        "promoting" | "forcing" | "opening" => "This cluster is becoming the primary.",
-        "aborting" => {
+        FollowPhase::Promoting | FollowPhase::Forcing | FollowPhase::Opening => {
+            "This cluster is becoming the primary."
+        }
+        FollowPhase::Aborting => {
             "The promotion has failed, and this cluster is lifting the fence from its source."
         }
-        "stopped" if !status["divergence"].is_null() => {
+        FollowPhase::Stopped if status.divergence.is_some() => {
             "This cluster has diverged from its source, and may hold the only copy of some writes."
         }
-        "stopped" => "This cluster has stopped following.",
-        "demoting" | "demoted" => {
+        FollowPhase::Stopped => "This cluster has stopped following.",
+        FollowPhase::Demoting | FollowPhase::Demoted => {
             "This cluster rejects writes while its standby is being promoted."
         }
-        "deposed" => {
+        FollowPhase::Deposed => {
             "A standby has replaced this primary. `caucus follow lost-writes` lists the writes that it lacks."
         }
-        _ => "A later release has added this phase.",
+        FollowPhase::Other(_) => "A later release has added this phase.",
     }
 }
 
-fn status(v: &mut CommandView<'_>) {
-    let status = v.response;
-    v.screen.paragraph(Tone::Normal, meaning(status));
+fn status(v: &mut CommandView<'_>, status: &FollowStatus) {
+    v.say_text(meaning(status));
     v.screen.gap();
-    v.fields(STATUS);
-    if status["phase"] == "following"
-        && status["problem"].is_null()
-        && status["lag_ms"].is_null()
-        && !status["source_revision"].is_null()
+    v.screen.fields(status, STATUS);
+    if status.phase == FollowPhase::Following
+        && status.problem.is_none()
+        && status.lag_ms.is_none()
+        && status.source_revision.is_some()
     {
         v.say_as(Tone::Warning, "The lag exceeds one second.");
     }
-    if !status["problem"].is_null() {
+    if let Some(problem) = &status.problem {
         v.screen.gap();
-        v.say_as(Tone::Bad, "Problem: {problem}");
+        v.screen
+            .paragraph(Tone::Bad, &format!("Problem: {problem}"));
     }
-    remedy(v, 0, &status["advice"]);
-    if !status["abort_reason"].is_null() {
+    if let Some(advice) = &status.advice {
+        remedy(v, 0, advice);
+    }
+    if let Some(reason) = &status.abort_reason {
         v.screen.gap();
-        v.say_as(
-            Tone::Warning,
-            "The last promotion was aborted: {abort_reason}",
-        );
+        let text = format!("The last promotion was aborted: {reason}");
+        v.screen.paragraph(Tone::Warning, &text);
     }
-    warnings(v);
-    if !v.rows("blockers").is_empty() {
+    warnings(v, &status.warnings);
+    if !status.blockers.is_empty() {
         v.screen.gap();
         v.say_as(Tone::Warning, "These conditions block a planned promotion:");
     }
-    for blocker in v.rows("blockers") {
+    for blocker in &status.blockers {
         bullet(v, blocker);
     }
 }
 
-fn warnings(v: &mut CommandView<'_>) {
-    for warning in v.rows("warnings") {
+fn warnings(v: &mut CommandView<'_>, warnings: &[String]) {
+    for warning in warnings {
         v.screen.gap();
         v.screen
-            .paragraph(Tone::Warning, &format!("Warning: {}", plain(warning)));
+            .paragraph(Tone::Warning, &format!("Warning: {warning}"));
     }
 }
 
-fn verify(v: &mut CommandView<'_>) {
-    compared_keys(v);
-    warnings(v);
-}
-
-fn compared_keys(v: &mut CommandView<'_>) {
-    if v.response["different"] == 0 {
-        return v.say_as(
-            Tone::Good,
-            "Both stores have the same {keys key} at revision {revision}.",
-        );
-    }
-    v.say_as(
-        Tone::Bad,
-        "The stores differ in {different key} at revision {revision}.",
-    );
-    v.section(
-        "First differences",
-        "differences",
-        &[("Key", "key", Name), ("Difference", "what", Name)],
-    );
+fn verify(v: &mut CommandView<'_>, result: &Comparison) {
+    let (tone, verdict, keys) = match result.different {
+        0 => (Tone::Good, "Both stores have the same", result.keys),
+        different => (Tone::Bad, "The stores differ in", different),
+    };
+    let (keys, revision) = (units::counted(keys, "key"), result.revision);
+    v.screen
+        .paragraph(tone, &format!("{verdict} {keys} at revision {revision}."));
+    v.screen
+        .section("First differences", &result.differences, DIFFERENCE);
+    warnings(v, &result.warnings);
 }
 
 /// Returns the line of `caucus cluster status` for a cluster that is not a primary.
-pub(crate) fn summary(cluster: &Value) -> Option<String> {
-    let follow = &cluster["follow"];
-    let phase = follow["phase"].as_str()?;
-    let source = match follow["kind"].as_str() {
-        Some(kind) => format!(", source {kind} at {}", plain(&follow["endpoints"])),
+pub(crate) fn summary(follow: &FollowSummary) -> String {
+    let source = match &follow.kind {
+        Some(kind) => format!(", source {kind} at {}", follow.endpoints.join(", ")),
         None => String::new(),
     };
-    Some(format!(
-        "This cluster is not a primary (phase {phase}{source}); see `caucus follow status`."
-    ))
+    let phase = &follow.phase;
+    format!("This cluster is not a primary (phase {phase}{source}); see `caucus follow status`.")
 }

@@ -14,9 +14,11 @@ mod health;
 mod holds;
 mod keys;
 mod placement;
+mod rebalance;
 mod recipes;
 mod view;
 
 pub(crate) use follow::summary as follow_summary;
+pub use health::{DoctorFinding, DoctorReport};
 pub(crate) use view::render;
 pub use view::{exists, select};

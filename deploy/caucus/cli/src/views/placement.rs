@@ -1,18 +1,20 @@
-//! Views of the ring, routing rules, rebalancing and splits.
+//! Views of the ring, vnodes, routing rules and splits.
 
-use serde_json::Value;
+use caucus_http_types::ring::{
+    Home, PrefixGroups, Ring, Route, Routes, Share as RingShare, SplitDirectory, SplitRange,
+    Splits, Vnode,
+};
 
 use super::cluster::{FOLLOW_MOVES, replica_nodes};
-use super::health::{bullet, remedy};
 use super::view::{CommandView, Renderer};
-use crate::terminal::CellFormat::{Bytes, Count, Name, Rate, Seconds, Share, With};
-use crate::terminal::{Column, Tone, items, plain, units};
+use crate::terminal::CellFormat::{Bytes, Count, Name, Rate, Share};
+use crate::terminal::{Column, cell, units};
 
 pub(super) const VIEWS: &[(&str, Renderer)] = &[
     ("vnode list", |v| {
-        v.list("", VNODE, "The group owns no vnodes.")
+        v.show(|v, all: &Vec<_>| v.list(all, VNODE, "The group owns no vnodes."))
     }),
-    ("vnode show", |v| v.fields(VNODE)),
+    ("vnode show", |v| v.show(|v, it| v.screen.fields(it, VNODE))),
     ("vnode move", |v| {
         v.started(
             "These vnodes are moving to group {$to}: {$vnodes}.",
@@ -20,14 +22,13 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
         )
     }),
     ("ring show", ring),
-    ("route list", routes),
+    ("route list", |v| v.show(routes)),
     ("route set", |v| {
         v.say("The routing rule of {$prefix} was set.")
     }),
     ("route remove", |v| {
         v.say("The prefix {$prefix} now has no routing rule.")
     }),
-    ("rebalance", rebalance),
     ("split", split),
     ("merge", |v| {
         v.started(
@@ -38,226 +39,114 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
     ("pin", pin),
 ];
 
-const VNODE: &[Column] = &[
-    ("Vnode", "vnode", Name),
-    ("Group", "group", Name),
-    ("Share", "arc_share", Share),
-    ("Size", "bytes", Bytes),
-    ("Reads/s", "reads_per_s", Rate),
-    ("Writes/s", "writes_per_s", Rate),
-    ("Split over", "split_groups", Name),
+const VNODE: &[Column<Vnode>] = &[
+    ("Vnode", |it| cell(it.vnode), Name),
+    ("Group", |it| cell(it.group), Name),
+    ("Share", |it| cell(it.arc_share), Share),
+    ("Size", |it| cell(it.bytes), Bytes),
+    ("Reads/s", |it| cell(it.reads_per_s), Rate),
+    ("Writes/s", |it| cell(it.writes_per_s), Rate),
+    ("Split over", |it| cell(&it.split_groups), Name),
 ];
 
-const SHARES: &[Column] = &[
-    ("Group", "group", Name),
-    ("Vnodes", "vnodes", Count),
-    ("Share", "arc_share", Share),
-    ("Planned share", "planned_share", Share),
+pub(super) const SHARES: &[Column<RingShare>] = &[
+    ("Group", |it| cell(it.group), Name),
+    ("Vnodes", |it| cell(it.vnodes), Count),
+    ("Share", |it| cell(it.arc_share), Share),
 ];
 
-const MOVES: &[Column] = &[
-    ("From group", "from", Name),
-    ("To group", "to", Name),
-    ("Vnodes", "vnodes", With(vnode_count)),
-    ("Share", "arc_share", Share),
-    ("Size", "bytes", Bytes),
-    ("Copied", "copied_bytes", Bytes),
-    ("Left", "remaining_bytes", Bytes),
-    ("Directory", "prefix", Name),
-    ("Start", "start", Name),
-    ("End", "end", Name),
-    ("State", "state", Name),
+const HOME: &[Column<Home>] = &[
+    ("Key", |it| cell(it.key.to_string()), Name),
+    ("Routing key", |it| cell(it.routing_key.to_string()), Name),
+    ("Position", |it| cell(&it.position), Name),
+    ("Vnode", |it| cell(it.vnode), Name),
+    ("Split mode", |it| cell(&it.split_mode), Name),
+    ("Range start", |it| cell(it.range_start.to_string()), Name),
+    ("Range end", |it| cell(it.range_end.to_string()), Name),
+    ("Group", |it| cell(it.group), Name),
+    (
+        "Nodes",
+        |it| cell(it.replicas.as_deref().map(replica_nodes)),
+        Name,
+    ),
+    (
+        "Leader",
+        |it| cell(it.leader.as_ref().map(|it| it.node)),
+        Name,
+    ),
+    (
+        "Leader address",
+        |it| cell(it.leader.as_ref().map(|it| &it.client_address)),
+        Name,
+    ),
 ];
 
-const REPLICA_MOVES: &[Column] = &[
-    ("Group", "group", Name),
-    ("From node", "from", With(node_or_none)),
-    ("To node", "to", With(node_or_none)),
-    ("Size", "bytes", Bytes),
-    ("Copied", "copied_bytes", Bytes),
-    ("Left", "remaining_bytes", Bytes),
-    ("Drain", "drain", Name),
+const ROUTE: &[Column<Route>] = &[
+    ("Prefix", |it| cell(it.prefix.to_string()), Name),
+    ("Rule", |it| cell(&it.rule), Name),
+    ("Segments", |it| cell(it.segments), Count),
 ];
 
-const PROGRESS: &[Column] = &[
-    ("Copied", "progress.copied_bytes", Bytes),
-    ("Left to copy", "progress.remaining_bytes", Bytes),
-    ("Copy rate", "progress.bytes_per_s", With(byte_rate)),
-    ("Time left", "progress.remaining_seconds", Seconds),
+const RANGE: &[Column<SplitRange>] = &[
+    ("Group", |it| cell(it.group), Name),
+    ("First key", |it| cell(it.start.to_string()), Name),
 ];
-
-const NEW_GROUPS: &[Column] = &[("Group", "group", Name), ("Nodes", "nodes", Name)];
-const DRAINS: &[Column] = &[("Node", "node", Name), ("Replicas left", "replicas", Count)];
-
-const PLANS: &[Column] = &[
-    ("Plan", "plan", Name),
-    ("Origin", "origin", Name),
-    ("State", "state", Name),
-    ("Changes", "changes", Count),
-    ("Left", "changes_left", Count),
-];
-
-fn node_or_none(node: &Value) -> String {
-    match node.as_u64() {
-        Some(0) => "none".to_owned(),
-        _ => plain(node),
-    }
-}
-
-fn byte_rate(rate: &Value) -> String {
-    format!("{}/s", units::bytes(rate.as_f64().unwrap_or(0.0)))
-}
-
-fn vnode_count(vnodes: &Value) -> String {
-    vnodes
-        .as_array()
-        .map_or_else(|| plain(vnodes), |list| list.len().to_string())
-}
 
 fn ring(v: &mut CommandView<'_>) {
     if v.has("key") {
-        return v.fields(&[
-            ("Key", "key", Name),
-            ("Routing key", "routing_key", Name),
-            ("Position", "position", Name),
-            ("Vnode", "vnode", Name),
-            ("Split mode", "split_mode", Name),
-            ("Range start", "range_start", Name),
-            ("Range end", "range_end", Name),
-            ("Group", "group", Name),
-            ("Nodes", "replicas", With(replica_nodes)),
-            ("Leader", "leader.node", Name),
-            ("Leader address", "leader.client_address", Name),
-        ]);
-    }
-    if v.has("prefix") {
-        v.say("The prefix involves {group_count} of {cluster_group_count group}.");
-        match v.rows("groups").len() {
-            1 => v.hint("Group {groups} serves all of its keys."),
-            _ => {
-                v.hint("A listing, a watch or a deletion of the prefix needs each of these groups.")
-            }
-        }
-        return;
-    }
-    v.screen.table(v.rows("groups"), SHARES);
-    v.hint("The ring has {vnodes vnode} at epoch {epoch}.");
-    directories(v, "splits");
-}
-
-fn routes(v: &mut CommandView<'_>) {
-    let columns = [
-        ("Prefix", "prefix", Name),
-        ("Rule", "rule", Name),
-        ("Segments", "segments", Count),
-    ];
-    v.list("routes", &columns, "No routing rules are set.");
-    v.hint("The rules are at version {version}.");
-}
-
-fn rebalance(v: &mut CommandView<'_>) {
-    match v.argument("what").as_str() {
-        "pause" => v.say("Automatic rebalancing is paused."),
-        "resume" => v.say("Automatic rebalancing has resumed."),
-        "abort" => v.say("Automatic rebalancing is paused, and unfinished moves are rolling back."),
-        "explain" => explain(v),
-        "history" => v.list("", PLANS, "No plans are recorded."),
-        "plan" => {
-            moves(v);
-            v.hint("`caucus rebalance apply` starts a plan, even during a pause.");
-            v.hint("`caucus rebalance` shows the running moves and drains.");
-        }
-        "apply" if v.response["dry_run"] == true => moves(v),
-        "apply" if v.response["plan"].is_u64() => {
-            v.started(
-                "Plan {plan} has started.",
-                "`caucus rebalance history` shows its outcome.",
-            );
-            moves(v);
-        }
-        "apply" if v.rows("steps").is_empty() => v.say("The plan moves no vnodes."),
-        "apply" => {
-            v.started("The plan has started.", FOLLOW_MOVES);
-            v.screen.table(v.rows("steps"), MOVES);
-        }
-        _ => moves(v),
+        v.show(|v, home| v.screen.fields(home, HOME));
+    } else if v.has("prefix") {
+        v.show(prefix_groups);
+    } else {
+        v.show(shares);
     }
 }
 
-/// Shows the status of rebalancing, or a plan.
-fn moves(v: &mut CommandView<'_>) {
-    if v.response["paused"] == true {
-        v.say_as(Tone::Warning, "Automatic rebalancing is paused.");
+fn prefix_groups(v: &mut CommandView<'_>, prefix: &PrefixGroups) {
+    let all = units::counted(prefix.cluster_group_count as u64, "group");
+    v.say_text(format!(
+        "The prefix involves {} of {all}.",
+        prefix.group_count
+    ));
+    match prefix.groups[..] {
+        [group] => v.hint_text(format!("Group {group} serves all of its keys.")),
+        _ => v.hint("A listing, a watch or a deletion of the prefix needs each of these groups."),
     }
-    if v.response["waits_for"].is_string() {
-        v.say_as(Tone::Warning, "The plan is on hold: {waits_for}");
-    }
-    if !v.rows("emptying").is_empty() {
-        v.say("These groups are being removed: {emptying}.");
-    }
-    if !v.rows("removed_groups").is_empty() {
-        v.say("The plan removes these groups: {removed_groups}.");
-    }
-    if v.response["estimated_seconds"].as_u64() > Some(0) {
-        v.fields(&[
-            ("Data to copy", "bytes", Bytes),
-            ("Estimated duration", "estimated_seconds", Seconds),
-        ]);
-    }
-    if v.response["progress"].is_object() {
-        v.fields(PROGRESS);
-    }
-    let sections = [
-        ("New groups", "new_groups", NEW_GROUPS),
-        ("Running moves", "moves", MOVES),
-        ("Queued moves", "planned", MOVES),
-        ("Planned moves", "steps", MOVES),
-        ("Key range moves", "range_moves", MOVES),
-        ("Replica moves", "replicas", REPLICA_MOVES),
-        ("Running replica moves", "replica_moves", REPLICA_MOVES),
-        ("Draining nodes", "draining", DRAINS),
-    ];
-    if sections.iter().all(|(_, path, _)| v.rows(path).is_empty()) {
-        match v.argument("what").as_str() {
-            "plan" => v.say("No new moves are planned."),
-            "apply" => {}
-            _ => v.say("No keys are moving between groups."),
-        }
-    }
-    for (caption, path, columns) in sections {
-        v.section(caption, path, columns);
-    }
-    v.section("Shares of the ring", "groups", SHARES);
 }
 
-fn explain(v: &mut CommandView<'_>) {
-    if v.rows("").is_empty() {
-        v.say("The placement matches its goal, and the load is not skewed.");
-    }
-    for finding in v.rows("") {
-        v.screen.gap();
-        v.screen.paragraph(Tone::Title, &plain(&finding["what"]));
-        bullet(v, &finding["why"]);
-        remedy(v, 2, &finding["remedy"]);
-    }
+fn shares(v: &mut CommandView<'_>, ring: &Ring) {
+    v.screen.table(&ring.groups, SHARES);
+    let vnodes = units::counted(ring.vnodes.into(), "vnode");
+    v.hint_text(format!("The ring has {vnodes} at epoch {}.", ring.epoch));
+    directories(v, &ring.splits);
+}
+
+fn routes(v: &mut CommandView<'_>, rules: &Routes) {
+    v.list(&rules.routes, ROUTE, "No routing rules are set.");
+    v.hint_text(format!("The rules are at version {}.", rules.version));
 }
 
 fn split(v: &mut CommandView<'_>) {
     if v.has("auto") {
-        return v.say("Automatic splits are {$auto}.");
+        v.say("Automatic splits are {$auto}.");
     } else if v.has("release") {
-        return v.say("The cluster may split and merge {$prefix} again.");
+        v.say("The cluster may split and merge {$prefix} again.");
     } else if v.has("prefix") {
-        return v.started("Directory {$prefix} is splitting.", FOLLOW_MOVES);
+        v.started("Directory {$prefix} is splitting.", FOLLOW_MOVES);
+    } else {
+        v.show(splits);
     }
-    match v.response["auto"] == true {
+}
+
+fn splits(v: &mut CommandView<'_>, splits: &Splits) {
+    match splits.auto {
         true => v.say("Automatic splits are on."),
         false => v.say("Automatic splits are off."),
     }
-    if v.rows("directories").is_empty() {
+    if splits.directories.is_empty() {
         v.say("No directories are split or pinned.");
     }
-    directories(v, "directories");
+    directories(v, &splits.directories);
 }
 
 fn pin(v: &mut CommandView<'_>) {
@@ -267,17 +156,11 @@ fn pin(v: &mut CommandView<'_>) {
     }
 }
 
-fn directories(v: &mut CommandView<'_>, path: &str) {
-    let columns = [("Group", "group", Name), ("First key", "start", Name)];
-    for directory in v.rows(path) {
-        let [prefix, mode] = ["prefix", "mode"].map(|name| Name.text(directory, name, 0));
-        v.screen.section(
-            &format!("{prefix} ({mode})"),
-            items(&directory["ranges"]),
-            &columns,
-        );
-        let caption = format!("{prefix} after the pending moves");
-        v.screen
-            .section(&caption, items(&directory["target"]), &columns);
+fn directories(v: &mut CommandView<'_>, directories: &[SplitDirectory]) {
+    for directory in directories {
+        let caption = format!("{} ({})", directory.prefix, directory.mode);
+        v.screen.section(&caption, &directory.ranges, RANGE);
+        let caption = format!("{} after the pending moves", directory.prefix);
+        v.screen.section(&caption, &directory.target, RANGE);
     }
 }

@@ -1,23 +1,25 @@
 //! Views of leases, locks, elections, services and topics.
 
-use serde_json::Value;
+use caucus_http_types::elections::Candidate;
+use caucus_http_types::leases::{Lease, LeaseAlive, LeaseGranted, LeasePage, LeaseWithKeys};
+use caucus_http_types::locks::{LockAttempt, LockQueue};
+use caucus_http_types::names::{ElectionNames, LockNames, NameListing, ServiceNames, TopicNames};
+use caucus_http_types::services::{Instance, InstanceCheck, InstanceSnapshot, Instances};
+use caucus_http_types::topics::{
+    Consumer, ConsumerPosition, Consumers, FetchedMessages, Message, Published, Topic, TopicEvent,
+};
 
 use super::view::{CommandView, Renderer};
-use crate::terminal::CellFormat::{Age, Bytes, Count, Data, Name, Note, Seconds, Status, With};
-use crate::terminal::{Column, Tone, plain, units};
+use crate::recipes::HoldOutput;
+use crate::terminal::CellFormat::{Age, Bytes, Count, Data, Name, Note, Seconds, Status};
+use crate::terminal::{Column, Tone, cell, data_cell, units};
 
 pub(super) const VIEWS: &[(&str, Renderer)] = &[
-    ("lease grant", |v| {
-        v.say("Lease {lease} was granted with a TTL of {ttl second}.")
-    }),
-    ("lease keep-alive", |v| {
-        v.say("Lease {lease} was renewed for {ttl second}.")
-    }),
+    ("lease grant", |v| v.show(grant)),
+    ("lease keep-alive", |v| v.show(keep_alive)),
     ("lease revoke", |v| v.say("Lease {$lease} was revoked.")),
-    ("lease list", |v| {
-        v.list("leases", LEASE, "No leases exist.")
-    }),
-    ("lease show", lease),
+    ("lease list", |v| v.show(leases)),
+    ("lease show", |v| v.show(lease)),
     ("lock", lock),
     ("elect", elect),
     ("service list", services),
@@ -30,10 +32,10 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
     ("service deregister", |v| {
         v.say("Instance {$id} of {$service} is deregistered.")
     }),
-    ("service watch", watch_service),
+    ("service watch", |v| v.show(watch_service)),
     ("topic list", topics),
-    ("topic publish", publish),
-    ("topic subscribe", subscribe),
+    ("topic publish", |v| v.show(publish)),
+    ("topic subscribe", |v| v.show(subscribe)),
     ("topic keep", |v| {
         v.say("The retention limits of {$topic} were set.")
     }),
@@ -41,196 +43,265 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
         v.say("No topic named {$topic} remains.")
     }),
     ("topic consumer", consumers),
-    ("topic fetch", |v| {
-        if v.response["skipped"].is_u64() {
-            v.say_as(
-                Tone::Warning,
-                "Retention has removed {skipped} of the unacknowledged messages.",
-            );
-        }
-        if v.response["times"].as_u64() > Some(1) {
-            v.say_as(
-                Tone::Warning,
-                "These messages have been delivered {times} times.",
-            );
-        }
-        v.list("messages", MESSAGE, "No messages are available.")
-    }),
-    ("topic ack", |v| {
-        v.say("The acknowledgement was recorded. Consumer {$name} is at offset {acked}.")
-    }),
+    ("topic fetch", |v| v.show(fetch)),
+    ("topic ack", |v| v.show(ack)),
 ];
 
-const LEASE: &[Column] = &[
-    ("Lease", "lease", Name),
-    ("TTL", "ttl", Seconds),
-    ("Remaining", "rest", Seconds),
+const LEASE: &[Column<Lease>] = &[
+    ("Lease", |it| cell(&it.lease), Name),
+    ("TTL", |it| cell(it.ttl), Seconds),
+    ("Remaining", |it| cell(it.rest.0), Seconds),
 ];
 
-const HOLDER: &[Column] = &[
-    ("Token", "token", Name),
-    ("Lease", "lease", Name),
-    ("Kind", "kind", Name),
-    ("Permits", "permits", Count),
-    ("Owner", "owner", Note),
+const HOLDER: &[Column<LockAttempt>] = &[
+    ("Token", |it| cell(it.token), Name),
+    ("Lease", |it| cell(&it.lease), Name),
+    ("Kind", |it| cell(&it.mode.kind), Name),
+    ("Permits", |it| cell(it.mode.permits), Count),
+    ("Owner", |it| cell(&it.owner), Note),
 ];
 
-const INSTANCE: &[Column] = &[
-    ("Instance", "id", Name),
-    ("Status", "status", Status),
-    ("Address", "address", Name),
-    ("Port", "port", Name),
-    ("Check", "", With(check)),
-    ("Tags", "tags", Note),
-    ("Note", "note", Note),
+const OWN_HOLD: &[Column<HoldOutput>] = &[
+    ("Fencing token", |it| cell(it.token), Name),
+    ("Lease", |it| cell(&it.lease), Name),
+    ("Key", |it| cell(&it.key), Name),
+];
+
+const LEADER: &[Column<Candidate>] = &[
+    ("Value", |it| data_cell(&it.value, &it.value64), Data),
+    ("Fencing token", |it| cell(it.token), Name),
+    ("Lease", |it| cell(&it.lease), Name),
+    ("Key", |it| cell(it.key.to_string()), Name),
+];
+
+const TOPIC: &[Column<Topic>] = &[
+    ("Topic", |it| cell(&it.topic), Name),
+    ("First offset", |it| cell(it.first), Name),
+    ("Next offset", |it| cell(it.next), Name),
+    ("Size", |it| cell(it.bytes), Bytes),
+    ("Message limit", |it| cell(it.retention.messages_max), Count),
+    ("Size limit", |it| cell(it.retention.bytes_max), Bytes),
+    (
+        "Age limit",
+        |it| cell(it.retention.age_seconds_max),
+        Seconds,
+    ),
+];
+
+const INSTANCE: &[Column<Instance>] = &[
+    ("Instance", |it| cell(&it.id), Name),
+    ("Status", |it| cell(&it.status), Status),
+    ("Address", |it| cell(&it.address), Name),
+    ("Port", |it| cell(it.port), Name),
+    ("Check", |it| cell(check(it)), Name),
+    ("Tags", |it| cell(&it.tags), Note),
+    ("Note", |it| cell(&it.note), Note),
 ];
 
 /// A fetch hides its messages from further fetches, so their values are never shortened.
-const MESSAGE: &[Column] = &[
-    ("Offset", "offset", Name),
-    ("Age", "time_ms", Age),
-    ("Key", "key", Name),
-    ("Value", "", With(|message| Data.text(message, "value", 0))),
+const MESSAGE: &[Column<Message>] = &[
+    ("Offset", |it| cell(it.offset), Name),
+    ("Age", |it| cell(it.time_ms), Age),
+    ("Key", |it| cell(it.key.to_string()), Name),
+    ("Value", |it| cell(value_text(it)), Name),
 ];
 
-const CONSUMER: &[Column] = &[
-    ("Consumer", "consumer", Name),
-    ("Shared", "shared", Name),
-    ("Offset", "acked", Name),
-    ("Lag", "lag", Count),
-    ("Pending", "pending", Count),
+const CONSUMER: &[Column<Consumer>] = &[
+    ("Consumer", |it| cell(&it.consumer), Name),
+    ("Shared", |it| cell(it.shared), Name),
+    ("Offset", |it| cell(it.acked), Name),
+    ("Lag", |it| cell(it.lag), Count),
+    ("Pending", |it| cell(it.pending), Count),
 ];
 
-fn lease(v: &mut CommandView<'_>) {
-    v.fields(LEASE);
+fn grant(v: &mut CommandView<'_>, granted: &LeaseGranted) {
+    let (lease, ttl) = (&granted.lease, units::counted(granted.ttl, "second"));
+    v.say_text(format!("Lease {lease} was granted with a TTL of {ttl}."));
+}
+
+fn keep_alive(v: &mut CommandView<'_>, alive: &LeaseAlive) {
+    let (lease, ttl) = (&alive.lease, units::counted(alive.ttl, "second"));
+    v.say_text(format!("Lease {lease} was renewed for {ttl}."));
+}
+
+fn leases(v: &mut CommandView<'_>, page: &LeasePage) {
+    v.list(&page.leases, LEASE, "No leases exist.");
+    v.more(page.more);
+}
+
+fn lease(v: &mut CommandView<'_>, lease: &LeaseWithKeys) {
+    v.screen.fields(&lease.status, LEASE);
     v.screen.gap();
-    v.list("keys", &[("Key", "key", Name)], "The lease has no keys.");
+    let keys = lease.keys.as_deref().unwrap_or_default();
+    v.list(
+        keys,
+        &[("Key", |it| cell(it.to_string()), Name)],
+        "The lease has no keys.",
+    );
+}
+
+/// Presents a listing of names.
+fn names<T: NameListing>(v: &mut CommandView<'_>, title: &'static str, if_empty: &'static str) {
+    v.show(|v, page: &T| {
+        v.list(page.names(), &[(title, |it| cell(it), Name)], if_empty);
+        v.more(page.has_more());
+    });
 }
 
 fn lock(v: &mut CommandView<'_>) {
     if v.has("list") {
-        v.list("locks", &[("Lock", "", Name)], "No locks are held.");
+        names::<LockNames>(v, "Lock", "No locks are held.");
     } else if v.has("force") {
         v.say("Lease {$force} no longer holds the lock {$name}.");
     } else if v.has("show") {
-        v.say("Lock {$name} has {holders holder} and {waiters waiter}.");
-        v.section("Holders", "holders", HOLDER);
-        v.section("Waiters", "waiters", HOLDER);
+        v.show(lock_queue);
     } else {
         v.say("This process holds the lock {$name}. Ctrl-C releases it.");
-        hold(v);
+        v.show(own_hold);
     }
+}
+
+fn lock_queue(v: &mut CommandView<'_>, queue: &LockQueue) {
+    let holders = units::counted(queue.holders.len() as u64, "holder");
+    let waiters = units::counted(queue.waiters.len() as u64, "waiter");
+    let name = v.argument("name");
+    v.say_text(format!("Lock {name} has {holders} and {waiters}."));
+    v.screen.section("Holders", &queue.holders, HOLDER);
+    v.screen.section("Waiters", &queue.waiters, HOLDER);
 }
 
 fn elect(v: &mut CommandView<'_>) {
     if v.has("list") {
-        return v.list(
-            "elections",
-            &[("Election", "", Name)],
-            "No elections have a candidate.",
-        );
+        names::<ElectionNames>(v, "Election", "No elections have a candidate.");
+    } else if v.has("leader") || v.has("observe") {
+        v.show(leader);
+    } else {
+        v.say("This process leads the election {$name} until Ctrl-C.");
+        v.show(own_hold);
     }
-    if v.response["token"].is_null() {
-        return v.say("Election {$name} has no leader.");
-    }
-    match v.has("leader") || v.has("observe") {
-        true => v.say("Election {$name} has a leader."),
-        false => v.say("This process leads the election {$name} until Ctrl-C."),
-    }
-    hold(v);
 }
 
-fn hold(v: &mut CommandView<'_>) {
-    v.fields(&[
-        ("Value", "value", Data),
-        ("Fencing token", "token", Name),
-        ("Lease", "lease", Name),
-        ("Key", "key", Name),
-    ]);
+fn leader(v: &mut CommandView<'_>, leader: &Candidate) {
+    // A `none` event has no token, and a real token is never 0.
+    if leader.token == 0 {
+        return v.say("Election {$name} has no leader.");
+    }
+    v.say("Election {$name} has a leader.");
+    v.screen.fields(leader, LEADER);
+}
+
+fn own_hold(v: &mut CommandView<'_>, hold: &HoldOutput) {
+    v.screen.fields(hold, OWN_HOLD);
 }
 
 fn services(v: &mut CommandView<'_>) {
     match v.has("service") {
-        true => v.list("instances", INSTANCE, "No instances of {$service} match."),
-        false => v.list(
-            "services",
-            &[("Service", "", Name)],
-            "No services are registered.",
-        ),
+        true => v.show(instances),
+        false => names::<ServiceNames>(v, "Service", "No services are registered."),
     }
 }
 
-fn watch_service(v: &mut CommandView<'_>) {
-    v.hint("Service {$service} has {instances instance} at revision {revision}.");
-    v.screen.table(v.rows("instances"), INSTANCE);
+fn instances(v: &mut CommandView<'_>, all: &Instances) {
+    v.list(
+        &all.instances,
+        INSTANCE,
+        "No instances of {$service} match.",
+    );
+}
+
+fn watch_service(v: &mut CommandView<'_>, all: &InstanceSnapshot) {
+    let (service, revision) = (v.argument("service"), all.revision);
+    let count = units::counted(all.instances.len() as u64, "instance");
+    v.hint_text(format!(
+        "Service {service} has {count} at revision {revision}."
+    ));
+    v.screen.table(&all.instances, INSTANCE);
     v.screen.gap();
 }
 
-fn check(instance: &Value) -> String {
-    let check = &instance["check"];
-    match ["http", "tcp"]
-        .into_iter()
-        .find(|kind| !check[kind].is_null())
-    {
-        Some(kind) => format!("{kind} {}", plain(&check[kind])),
-        None => format!("TTL {}", Seconds.text(instance, "ttl", 0)),
+fn check(instance: &Instance) -> String {
+    match &instance.check {
+        Some(InstanceCheck {
+            http: Some(path), ..
+        }) => format!("http {path}"),
+        Some(InstanceCheck {
+            tcp: Some(port), ..
+        }) => format!("tcp {port}"),
+        _ => format!("TTL {}", units::duration(instance.ttl)),
     }
 }
 
 fn topics(v: &mut CommandView<'_>) {
-    if !v.has("topic") {
-        return v.list("topics", &[("Topic", "", Name)], "No topics exist.");
-    }
-    v.fields(&[
-        ("Topic", "topic", Name),
-        ("First offset", "first", Name),
-        ("Next offset", "next", Name),
-        ("Size", "bytes", Bytes),
-        ("Message limit", "retention.messages_max", Count),
-        ("Size limit", "retention.bytes_max", Bytes),
-        ("Age limit", "retention.age_seconds_max", Seconds),
-    ]);
-}
-
-fn publish(v: &mut CommandView<'_>) {
-    match v.response["first"] == v.response["last"] {
-        true => v.say("The message was published to {$topic} at offset {first}."),
-        false => v.say("The messages were published to {$topic} at offsets {first} to {last}."),
+    match v.has("topic") {
+        true => v.show(|v, topic: &Topic| v.screen.fields(topic, TOPIC)),
+        false => names::<TopicNames>(v, "Topic", "No topics exist."),
     }
 }
 
-fn subscribe(v: &mut CommandView<'_>) {
-    let message = v.response;
-    if message["recreated"] == true {
-        return v.say_as(
-            Tone::Warning,
-            "The topic was recreated. The subscription continues at offset {first}.",
-        );
-    }
-    if message["event"] == "gone" {
-        return v.say_as(
-            Tone::Warning,
-            "Offset {from} is no longer retained. The subscription continues at offset {first}.",
-        );
-    }
-    let time = message["time_ms"]
-        .as_u64()
-        .map(units::timestamp)
-        .unwrap_or_default();
-    v.screen.span(
-        Tone::Faint,
-        &format!("{time}  {}  ", plain(&message["offset"])),
-    );
-    let key = Name.text(message, "key", 0);
+fn publish(v: &mut CommandView<'_>, published: &Published) {
+    let (topic, first, last) = (v.argument("topic"), published.first, published.last);
+    v.say_text(match first == last {
+        true => format!("The message was published to {topic} at offset {first}."),
+        false => format!("The messages were published to {topic} at offsets {first} to {last}."),
+    });
+}
+
+fn subscribe(v: &mut CommandView<'_>, event: &TopicEvent) {
+    let message = match event {
+        TopicEvent::Message { message } => message,
+        TopicEvent::Gone(gap) => {
+            let cause = match gap.recreated {
+                Some(true) => "The topic was recreated.".to_owned(),
+                Some(false) | None => format!("Offset {} is no longer retained.", gap.from),
+            };
+            let text = format!(
+                "{cause} The subscription continues at offset {}.",
+                gap.first
+            );
+            return v.screen.paragraph(Tone::Warning, &text);
+        }
+    };
+    let (time, offset) = (units::timestamp(message.time_ms), message.offset);
+    v.screen.span(Tone::Faint, &format!("{time}  {offset}  "));
+    let key = message.key.to_string();
     if !key.is_empty() {
         v.screen.span(Tone::Title, &format!("{key}  "));
     }
-    v.screen.line(Tone::Normal, &Data.text(message, "value", 0));
+    v.screen.line(Tone::Normal, &value_text(message));
+}
+
+fn value_text(message: &Message) -> String {
+    Data.format(&data_cell(&message.value, &message.value64), 0)
 }
 
 fn consumers(v: &mut CommandView<'_>) {
     match v.has("name") {
-        true => v.say("Consumer {$name} of {$topic} is at offset {acked}."),
-        false => v.list("consumers", CONSUMER, "Topic {$topic} has no consumers."),
+        true => v.show(|v, consumer: &Consumer| {
+            let (name, topic, acked) = (v.argument("name"), v.argument("topic"), consumer.acked);
+            v.say_text(format!("Consumer {name} of {topic} is at offset {acked}."));
+        }),
+        false => v.show(|v, all: &Consumers| {
+            v.list(&all.consumers, CONSUMER, "Topic {$topic} has no consumers.");
+        }),
     }
+}
+
+fn fetch(v: &mut CommandView<'_>, fetched: &FetchedMessages) {
+    let (skipped, times) = (fetched.skipped, fetched.times);
+    if skipped > 0 {
+        let text = format!("Retention has removed {skipped} of the unacknowledged messages.");
+        v.screen.paragraph(Tone::Warning, &text);
+    }
+    if times > 1 {
+        let text = format!("These messages have been delivered {times} times.");
+        v.screen.paragraph(Tone::Warning, &text);
+    }
+    v.list(&fetched.messages, MESSAGE, "No messages are available.");
+}
+
+fn ack(v: &mut CommandView<'_>, position: &ConsumerPosition) {
+    let (name, acked) = (v.argument("name"), position.acked);
+    v.say_text(format!(
+        "The acknowledgement was recorded. Consumer {name} is at offset {acked}."
+    ));
 }

@@ -2,12 +2,15 @@
 
 use std::sync::OnceLock;
 
+use caucus_http_types::Json;
 use clap::ArgMatches;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
-use super::{access, backups, cluster, config, follow, health, holds, keys, placement, recipes};
-use crate::terminal::{CellFormat, Column, Screen, Tone, items, lookup, parse, units};
+use super::{
+    access, backups, cluster, config, follow, health, holds, keys, placement, rebalance, recipes,
+};
+use crate::terminal::{CellFormat, Column, Screen, Tone, data_cell};
 
 /// A function that presents a response.
 pub(super) type Renderer = fn(&mut CommandView<'_>);
@@ -26,6 +29,7 @@ fn find(command: &str) -> Option<Renderer> {
         holds::VIEWS,
         keys::VIEWS,
         placement::VIEWS,
+        rebalance::VIEWS,
         recipes::VIEWS,
     ];
     let found = modules
@@ -55,23 +59,94 @@ pub fn select(mut matches: &ArgMatches) {
 /// Presents a response with the selected view, if there is one.
 pub(crate) fn render(response: &RawValue) -> Option<Screen> {
     let (renderer, arguments) = SELECTED.get()?;
+    render_on(Screen::new(), *renderer, arguments, response)
+}
+
+/// Returns `None` if the response does not have the type that the view expects.
+fn render_on(
+    screen: Screen,
+    renderer: Renderer,
+    arguments: &ArgMatches,
+    json: &RawValue,
+) -> Option<Screen> {
     let mut view = CommandView {
-        screen: Screen::new(),
-        response: &parse(response),
+        screen,
+        json,
+        is_understood: true,
         arguments,
     };
     renderer(&mut view);
-    Some(view.screen)
+    view.is_understood.then_some(view.screen)
+}
+
+/// Returns the view of a command without arguments.
+#[cfg(test)]
+pub(super) fn text_of(command: &str, response: &serde_json::Value) -> String {
+    let json = serde_json::value::to_raw_value(response).unwrap();
+    let (renderer, arguments) = (find(command).unwrap(), ArgMatches::default());
+    let screen = render_on(Screen::of_width(100), renderer, &arguments, &json);
+    screen
+        .expect("the response has the expected type")
+        .text()
+        .to_owned()
 }
 
 /// The inputs and the output of a [`Renderer`].
 pub(super) struct CommandView<'a> {
     pub(super) screen: Screen,
-    pub(super) response: &'a Value,
+    json: &'a RawValue,
+    is_understood: bool,
     arguments: &'a ArgMatches,
 }
 
-impl<'a> CommandView<'a> {
+impl CommandView<'_> {
+    /// Presents the response as a `T`. A response of another shape appears as a plain table.
+    pub(super) fn show<T: DeserializeOwned>(&mut self, present: impl FnOnce(&mut Self, &T)) {
+        match serde_json::from_str(self.json.get()) {
+            Ok(response) => present(self, &response),
+            Err(_) => self.is_understood = false,
+        }
+    }
+
+    /// Appends a sentence that is no template.
+    pub(super) fn say_text(&mut self, text: impl AsRef<str>) {
+        self.screen.paragraph(Tone::Normal, text.as_ref());
+    }
+
+    /// Appends a secondary sentence that is no template.
+    pub(super) fn hint_text(&mut self, text: impl AsRef<str>) {
+        self.screen.paragraph(Tone::Faint, text.as_ref());
+    }
+
+    /// Appends a table, or a sentence from a template if there are no rows.
+    pub(super) fn list<T>(&mut self, rows: &[T], columns: &[Column<T>], if_empty: &'static str) {
+        match rows {
+            [] => self.say(if_empty),
+            rows => self.screen.table(rows, columns),
+        }
+    }
+
+    /// Reports that a listing is incomplete, if it is.
+    pub(super) fn more(&mut self, has_more: bool) {
+        if has_more {
+            self.hint("More entries exist than are shown.");
+        }
+    }
+
+    /// Appends a user's value in full, as text or as indented JSON.
+    pub(super) fn document(&mut self, value: &Json, base64: &Option<String>) {
+        let text = match value.get() {
+            Some(json) if json.starts_with(['{', '[']) => {
+                crate::json::pretty(&crate::json::value_of(json))
+            }
+            _ => CellFormat::Data.format(&data_cell(value, base64), 0),
+        };
+        if !text.is_empty() {
+            self.screen.gap();
+            self.screen.document(&text);
+        }
+    }
+
     /// Returns the values of an argument, by the name of its field.
     pub(super) fn argument(&self, id: &str) -> String {
         let values = self
@@ -92,26 +167,14 @@ impl<'a> CommandView<'a> {
         self.arguments.value_source(id) == Some(clap::parser::ValueSource::CommandLine)
     }
 
-    pub(super) fn rows(&self, path: &str) -> &'a [Value] {
-        items(lookup(self.response, path))
-    }
-
-    /// Fills in a template. `{$id}` is an argument, `{path}` is a field of the response, and `{path noun}` is a count.
+    /// Fills in a template, in which `{$id}` is an argument.
     fn expand(&self, template: &str) -> String {
-        let parts = template.split(['{', '}']).enumerate();
-        let parts =
-            parts.map(
-                |(index, part)| match (part.strip_prefix('$'), part.split_once(' ')) {
-                    _ if index % 2 == 0 => part.to_owned(),
-                    (Some(id), _) => self.argument(id),
-                    (None, Some((path, noun))) => {
-                        let count = lookup(self.response, path).as_u64();
-                        units::counted(count.unwrap_or(self.rows(path).len() as u64), noun)
-                    }
-                    (None, None) => CellFormat::Name.text(self.response, part, 0),
-                },
-            );
-        parts.collect()
+        let parts = template.split(['{', '}']);
+        let fill = |part: &str| {
+            part.strip_prefix('$')
+                .map_or(part.to_owned(), |id| self.argument(id))
+        };
+        parts.map(fill).collect()
     }
 
     /// Appends a sentence from a template.
@@ -135,39 +198,6 @@ impl<'a> CommandView<'a> {
             self.hint(how_to_follow);
         }
     }
-
-    /// Appends the list at `path` as a table, or a sentence if the list is empty.
-    pub(super) fn list(&mut self, path: &str, columns: &[Column], if_empty: &'static str) {
-        match self.rows(path) {
-            [] => self.say(if_empty),
-            rows => self.screen.table(rows, columns),
-        }
-        if self.response["more"] == true {
-            self.hint("More entries exist than are shown.");
-        }
-    }
-
-    pub(super) fn section(&mut self, caption: &str, path: &str, columns: &[Column]) {
-        self.screen.section(caption, self.rows(path), columns);
-    }
-
-    pub(super) fn fields(&mut self, columns: &[Column]) {
-        self.screen.fields(self.response, columns);
-    }
-
-    /// Appends a user's value in full, as text or as indented JSON.
-    pub(super) fn value(&mut self, name: &str) {
-        let text = match self.response[name].as_str() {
-            Some(json) if json.starts_with(['{', '[']) => {
-                crate::json::pretty(&crate::json::value_of(json))
-            }
-            _ => CellFormat::Data.text(self.response, name, 0),
-        };
-        if !text.is_empty() {
-            self.screen.gap();
-            self.screen.document(&text);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -176,13 +206,8 @@ mod tests {
 
     #[test]
     fn a_fetch_reports_the_messages_that_retention_has_removed() {
-        let mut view = CommandView {
-            screen: Screen::of_width(100),
-            response: &serde_json::json!({"messages": [], "skipped": 3}),
-            arguments: &ArgMatches::default(),
-        };
-        find("topic fetch").unwrap()(&mut view);
-        assert!(view.screen.text().contains("Retention has removed 3"));
+        let response = serde_json::json!({"messages": [], "skipped": 3});
+        assert!(text_of("topic fetch", &response).contains("Retention has removed 3"));
     }
 
     #[test]
@@ -191,14 +216,8 @@ mod tests {
             "moves": [{"from": 1, "to": 4, "copied_bytes": 100, "remaining_bytes": 200}],
             "progress": {"copied_bytes": 300, "remaining_bytes": 900, "bytes_per_s": 10, "remaining_seconds": 90},
         });
-        let mut view = CommandView {
-            screen: Screen::of_width(100),
-            response: &response,
-            arguments: &ArgMatches::default(),
-        };
-        find("rebalance").unwrap()(&mut view);
         for figure in ["100 B", "200 B", "300 B", "900 B", "10 B/s", "1m30s"] {
-            assert!(view.screen.text().contains(figure), "{figure}");
+            assert!(text_of("rebalance", &response).contains(figure), "{figure}");
         }
     }
 }

@@ -21,13 +21,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use caucus_api::znode;
-use caucus_cli::backup::{RecordedRestore, RestoreProgress};
+use caucus_cli::backup::{RecordedRestore, RestoreProgress, RestoreSummary};
 use caucus_cli::endpoints::Cluster;
 use caucus_cli::fatal::Fatal;
 use caucus_cli::notice;
 use caucus_cli::output::OutputFormat;
 use caucus_zookeeper::client::Client;
-use serde_json::json;
 
 use self::ensemble::EnsembleError;
 use self::source::SourceTree;
@@ -155,13 +154,15 @@ fn report(args: &Args, tree: &SourceTree, totals: &PassTotals) -> Result<(), Fat
     for warning in acl_warnings::summarize(&tree.znodes) {
         notice!("warning: {warning}");
     }
-    args.output.print(&json!({
-        "nodes": tree.znodes.len(),
-        "copied": totals.copied,
-        "left_out": tree.ephemeral,
-        "passes": totals.passes,
-        "complete": totals.is_complete,
-    }))?;
+    let summary = RestoreSummary {
+        nodes: Some(tree.znodes.len() as u64),
+        copied: Some(totals.copied as u64),
+        left_out: Some(tree.ephemeral as u64),
+        passes: Some(totals.passes),
+        complete: Some(totals.is_complete),
+        ..RestoreSummary::default()
+    };
+    summary.print(args.output)?;
     match totals.is_complete {
         true => Ok(()),
         false => Err(Fatal::failed(

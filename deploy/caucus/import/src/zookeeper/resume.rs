@@ -14,10 +14,11 @@ use bytes::Bytes;
 use caucus_api::znode;
 use caucus_cli::endpoints::{Ask, Endpoints};
 use caucus_cli::fatal::Fatal;
+use caucus_http_types::kv::Page;
 use caucus_sdk::encoded;
 use http::Method;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Args;
 use super::source::{CONFIG_PATH, SourceTree, SourceZnode, shown};
@@ -205,31 +206,45 @@ fn client_znodes(tree: &SourceTree) -> impl Iterator<Item = &SourceZnode> {
     tree.znodes.iter().filter(|node| !is_built_in(&node.path))
 }
 
+/// The part of a response of etcd's JSON gateway that identifies the cluster.
+#[derive(Deserialize)]
+struct GatewayResponse {
+    header: GatewayHeader,
+}
+
+#[derive(Deserialize)]
+struct GatewayHeader {
+    cluster_id: String,
+}
+
 /// Reads the ID from the header of an etcd response, which requires only read permission on the tree.
 async fn cluster_id(target: &Endpoints, root: &[u8]) -> Result<String, Fatal> {
     let body = json!({ "key": STANDARD.encode(root) }).to_string();
     let request = Ask::new(Method::POST, "/v3/kv/range".to_owned())
         .body(body)
         .repeatable();
-    let response = target.send_for_json(&request).await?;
-    Ok(target.field::<String>(&response["header"], "cluster_id")?)
+    let response: GatewayResponse = target.send_for(&request).await?;
+    Ok(response.header.cluster_id)
 }
 
 async fn list_hashes(target: &Endpoints, root: &[u8]) -> Result<HashMap<Bytes, i64>, Fatal> {
     let first = format!("/v1/kv?prefix={}", encoded(&String::from_utf8_lossy(root)));
     let (mut next, mut found) = (Some(first.clone()), HashMap::new());
     while let Some(path) = next {
-        let page = target.send_for_json(&Ask::new(Method::GET, path)).await?;
-        for item in target.field::<Vec<Value>>(&page, "items")? {
-            let text = |name: &str| item[name].as_str().unwrap_or_default();
-            let hash = match text("value64") {
-                "" => data_hash(text("value").as_bytes()),
-                binary => data_hash(&STANDARD.decode(binary).map_err(Fatal::failed)?),
+        let page: Page = target.send_for(&Ask::new(Method::GET, path)).await?;
+        for item in page.items {
+            let data = match (&item.value64, item.value.get()) {
+                (Some(binary), _) => STANDARD.decode(binary).map_err(Fatal::failed)?,
+                (None, json) => {
+                    let text = json.and_then(|it| serde_json::from_str::<String>(it).ok());
+                    text.unwrap_or_default().into_bytes()
+                }
             };
-            found.insert(Bytes::copy_from_slice(text("key").as_bytes()), hash);
+            found.insert(item.key.key.unwrap_or_default().into(), data_hash(&data));
         }
-        let cursor = page["cursor"].as_str();
-        next = cursor.map(|cursor| format!("{first}&cursor={}", encoded(cursor)));
+        next = page
+            .cursor
+            .map(|it| format!("{first}&cursor={}", encoded(&it)));
     }
     Ok(found)
 }

@@ -21,6 +21,7 @@ use caucus_backup::{
 use caucus_frontend::Frontend;
 use caucus_frontend::access::{AuthCache, ContentsError};
 use caucus_frontend::http::{BackupSelection, Backups};
+use caucus_http_types::backup::ScheduledBackups;
 use caucus_metrics::BackgroundTask;
 use caucus_node::Serving;
 use caucus_process::clock::unix_ms;
@@ -31,7 +32,6 @@ use caucus_sync::watch;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use metrics::{counter, gauge};
-use serde_json::json;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -131,18 +131,14 @@ impl BackupSchedule {
                 let listing = tokio::spawn(async move {
                     let _permit = permit;
                     let (_, inventory) = this.list().await?;
-                    let mut listed = json!({
-                        "place": this.config.to,
-                        "every_minutes": this.config.every_minutes,
-                        "backups": shown(inventory.backups()),
-                    });
-                    if let Some(cluster) = this.cluster.get() {
-                        listed["cluster"] = cluster.clone().into();
-                    }
-                    if let Some(failure) = this.failure().borrow().clone() {
-                        listed["failure"] = failure.into();
-                    }
-                    Ok(listed)
+                    let failure = this.failure().borrow().clone();
+                    Ok(ScheduledBackups {
+                        backups: inventory.backups().iter().map(shown).collect(),
+                        cluster: this.cluster.get().cloned(),
+                        every_minutes: Some(this.config.every_minutes),
+                        failure,
+                        place: Some(this.config.to.clone()),
+                    })
                 });
                 listing.await.unwrap_or_else(|error| Err(error.to_string()))
             };

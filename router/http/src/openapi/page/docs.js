@@ -196,7 +196,7 @@ function responsesOf(operation) {
     if (status >= 400) return [make('tr', {}, make('td', {}, status), make('td', {}, ...prose(response.description)))];
     const bodies = content.map(([media, of]) => {
       const each = /event-stream|ndjson/.test(media) ? ', streamed' : '';
-      return make('div', {}, make('span', { class: 'dim' }, media + each), make('pre', {}, outline(of.schema)));
+      return make('div', {}, make('span', { class: 'dim' }, media + each), make('pre', {}, outline(each ? of.schema.items : of.schema)));
     });
     return [make('tr', {}, make('td', {}, status), make('td', {}, ...(bodies.length ? bodies : [response.description])))];
   });

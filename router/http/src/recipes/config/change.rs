@@ -3,19 +3,18 @@
 use bytes::Bytes;
 use caucus_api::ConditionKind;
 use caucus_api::limits::REQUEST_BYTES_MAX;
+use caucus_http_types::config::{
+    self as shown, ConfigPublished, PublicationResult, PublicationSet, PublishedVersion,
+};
 use caucus_recipes::config::{self, Edit, Expect, Path, Publication};
 use http::Method;
-use serde_json::value::RawValue;
 
 use super::path;
-use crate::batch::Text;
-use crate::body::{self, or_default};
 use crate::call::{HttpCall, TIMEOUT};
 use crate::params::Params;
 use crate::problem::{Problem, invalid};
-use crate::reply::{self, Answer};
-use crate::value::{self, given};
-use crate::{condition, kv, media};
+use crate::reply::{self, Answer, Reply};
+use crate::{body, condition, kv, media, value};
 
 /// The maximum number of paths per publication.
 const EDITS_MAX: usize = 64;
@@ -28,46 +27,8 @@ pub(super) const PARAMS: &[&str] = &["timeout", "author", "comment", "if_version
 pub(super) const ROLLBACK_PARAMS: &[&str] =
     &["timeout", "author", "comment", "if_version", "rollback"];
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "Publication")]
-pub(super) struct PublishBody<'a> {
-    #[serde(default, deserialize_with = "or_default")]
-    author: String,
-    #[serde(default, deserialize_with = "or_default")]
-    comment: String,
-    #[serde(borrow, default, deserialize_with = "or_default")]
-    set: Vec<SetBody<'a>>,
-    #[serde(default, deserialize_with = "or_default")]
-    delete: Vec<DeleteBody>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "PublicationSet")]
-struct SetBody<'a> {
-    path: String,
-    #[serde(borrow, default, deserialize_with = "given")]
-    value: Option<&'a RawValue>,
-    #[serde(borrow, default)]
-    value64: Option<Text<'a>>,
-    #[serde(borrow, default)]
-    content_type: Option<Text<'a>>,
-    #[serde(default)]
-    if_version: Option<u64>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "PublicationDelete")]
-struct DeleteBody {
-    path: String,
-    #[serde(default)]
-    if_version: Option<u64>,
-}
-
 pub(super) async fn set(mut call: HttpCall<'_>, path: Path) -> Result<Answer, Problem> {
-    let params = call.parse(PARAMS)?;
+    let params = call.checked_query(PARAMS)?;
     let (value, content_type, body) = read_value(&mut call).await?;
     one(call, &params, path, Edit::Set(value, content_type), &body).await
 }
@@ -82,12 +43,12 @@ pub(super) async fn read_value(call: &mut HttpCall<'_>) -> Result<(Bytes, String
 }
 
 pub(super) async fn delete(call: HttpCall<'_>, path: Path) -> Result<Answer, Problem> {
-    let params = call.parse(PARAMS)?;
+    let params = call.checked_query(PARAMS)?;
     one(call, &params, path, Edit::Delete, b"").await
 }
 
 pub(super) async fn rollback(call: HttpCall<'_>, path: Path) -> Result<Answer, Problem> {
-    let params = call.parse(ROLLBACK_PARAMS)?;
+    let params = call.checked_query(ROLLBACK_PARAMS)?;
     let version = params.number("rollback", 1..=usize::MAX >> 1)?;
     let version =
         version.ok_or_else(|| invalid("POST requires the `rollback` parameter with a version"))?;
@@ -112,22 +73,24 @@ async fn one(
         edits: vec![(path, edit, expect)],
     };
     check_texts(&publication)?;
-    let query = call.parts.uri.query().unwrap_or_default();
-    let content = [content, &[0], query.as_bytes()].concat();
-    let name = call.idempotency_key(&content)?;
+    let legacy = [content, &[0], call.query.text().as_bytes()];
+    let name = call.idempotency_key_with_legacy(params, content, &legacy)?;
     let deletes = call.method() == Method::DELETE;
     let published = config::publish(call.frontend, &publication, name, deadline).await?;
-    let mut answer = reply::object_at(published.revision, |object| {
-        for (path, version) in &published.versions {
-            object.text("path", &path.to_string());
-            object.number("version", *version);
-        }
-        object.number("revision", published.revision.0);
-    });
-    if let Some((_, version)) = published.versions.first().filter(|_| !deletes) {
-        reply::set_etag(answer.headers_mut(), *version);
+    let version = published
+        .versions
+        .first()
+        .map_or(0, |(_, version)| *version);
+    let body = ConfigPublished {
+        path: publication.edits[0].0.to_string(),
+        version,
+        revision: published.revision.0,
+    };
+    let mut reply = Reply::at(published.revision, &body);
+    if !deletes {
+        reply::set_etag(reply.headers_mut(), version);
     }
-    Ok(answer)
+    Ok(reply.into())
 }
 
 fn is(version: u64) -> Expect {
@@ -169,7 +132,7 @@ fn check_texts(publication: &Publication) -> Result<(), Problem> {
 pub(super) async fn publish(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let (_, deadline) = call.query(TIMEOUT)?;
     let body = call.payload.read().await?;
-    let requested: PublishBody<'_> = body::parse_any(&body)?;
+    let requested: shown::Publication<'_> = body::parse_any(&body)?;
     let count = requested.set.len() + requested.delete.len();
     if !(1..=EDITS_MAX).contains(&count) || body.len() > REQUEST_BYTES_MAX {
         return Err(invalid(format!(
@@ -201,17 +164,21 @@ pub(super) async fn publish(call: HttpCall<'_>) -> Result<Answer, Problem> {
     }
     let name = call.idempotency_key(&body)?;
     let published = config::publish(call.frontend, &publication, name, deadline).await?;
-    Ok(reply::object_at(published.revision, |object| {
-        let versions = &published.versions;
-        object.objects("published", versions, |object, (path, version)| {
-            object.text("path", &path.to_string());
-            object.number("version", *version);
+    let versions = published
+        .versions
+        .iter()
+        .map(|(path, version)| PublishedVersion {
+            path: path.to_string(),
+            version: *version,
         });
-        object.number("revision", published.revision.0);
-    }))
+    let result = PublicationResult {
+        published: versions.collect(),
+        revision: published.revision.0,
+    };
+    Ok(Reply::at(published.revision, &result).into())
 }
 
-fn value_of(set: SetBody<'_>, body: &Bytes) -> Result<Edit, Problem> {
+fn value_of(set: PublicationSet<'_>, body: &Bytes) -> Result<Edit, Problem> {
     let named = set.content_type.as_ref().map(|named| &*named.0);
     let (value, content_type) = value::of((set.value, set.value64), named, body)?;
     kv::check_size(&value, VALUE_BYTES_MAX)?;

@@ -1,24 +1,18 @@
 //! The OpenAPI description of the configuration routes.
 
+use caucus_http_types::config::{
+    ConfigDeleteResult, ConfigListResult, ConfigMessage, ConfigPublished, ConfigReadResult,
+    ConfigSetResult, Publication, PublicationResult,
+};
+
 use super::{change, schema, show, watch};
 use crate::call::TIMEOUT;
-use crate::openapi::{self, ObjectSchema, Operation, either, fields, message};
+use crate::openapi::{self, Operation};
 use crate::problem::Code;
 use crate::recipes::listing;
 
 const ALL: &str = "/v1/config";
 const PATH: &str = "/v1/config/{path}";
-
-/// Adds the fields of a version's metadata.
-fn meta(fields: ObjectSchema) -> ObjectSchema {
-    let meta = fields.numbers("version? time_ms?");
-    meta.texts("author? comment?").booleans("deleted?")
-}
-
-fn entry() -> ObjectSchema {
-    let entry = fields().texts("path").value();
-    meta(entry).numbers("revision?")
-}
 
 pub(crate) fn operations() -> Vec<Operation> {
     let mut operations = of_all();
@@ -28,11 +22,6 @@ pub(crate) fn operations() -> Vec<Operation> {
 }
 
 fn of_all() -> Vec<Operation> {
-    let layered = entry().texts("name").named("ConfigLayered");
-    let effective = fields().list("entries", layered).numbers("revision");
-    let namespaces = listing::listed("namespaces").named("ConfigNamespaces");
-    let published = fields().texts("path").numbers("version");
-    let published = fields().list("published", published).numbers("revision");
     vec![
         openapi::get(
             "list_config",
@@ -41,10 +30,7 @@ fn of_all() -> Vec<Operation> {
         )
         .query(listing::PARAMS)
         .query(show::EFFECTIVE_PARAMS)
-        .gives(
-            200,
-            either([namespaces, effective.named("ConfigEffective")]),
-        )
+        .returns::<ConfigListResult>(200)
         .fails(&[Code::KeyNotFound]),
         openapi::post(
             "publish_config",
@@ -52,47 +38,18 @@ fn of_all() -> Vec<Operation> {
             "Publishes several paths atomically",
         )
         .query(TIMEOUT)
-        .takes::<change::PublishBody<'_>>()
+        .takes::<Publication<'_>>()
         .example(
             serde_json::json!({ "author": "ann", "set": [{ "path": "app/limit", "value": 42 }] }),
         )
         .named()
-        .gives(200, published)
+        .returns::<PublicationResult>(200)
         .fails(CHANGES),
     ]
 }
 
 /// Describes `GET`, whose query parameters select the kind of response.
 fn read() -> Operation {
-    let listed = fields().list("entries", entry().named("ConfigValue"));
-    let versions = meta(fields()).named("ConfigVersion");
-    let history = fields().texts("path").list("versions", versions);
-    let difference = fields().texts("at").has("from? to?", serde_json::json!({}));
-    let differences = fields()
-        .texts("path unified?")
-        .numbers("from to")
-        .list("changes?", difference.named("ConfigDifference"))
-        .booleans("more? same?");
-    let stored = fields().texts("path").has("schema", serde_json::json!({}));
-    let schemas = fields().list("schemas", schema_revision());
-    let answers = [
-        stored.numbers("revision").named("ConfigSchema"),
-        schemas.booleans("more").named("ConfigSchemas"),
-        entry().named("ConfigValue"),
-        listed.booleans("more").named("ConfigValues"),
-        history.booleans("more").named("ConfigHistory"),
-        differences.named("ConfigDifferences"),
-        policy(),
-    ];
-    let state = fields().list("entries", entry().named("ConfigValue"));
-    let change = entry().named("ConfigValue");
-    let messages = [
-        message("state", state.booleans("more?").numbers("revision?")),
-        message(
-            "published",
-            fields().list("changes", change).numbers("revision"),
-        ),
-    ];
     openapi::get(
         "get_config",
         PATH,
@@ -108,24 +65,11 @@ fn read() -> Operation {
     .limit(show::PAGE_MAX, "values or versions per page")
     .conditional()
     .resumed()
-    .gives(200, either(answers))
-    .streams(messages)
+    .returns::<ConfigReadResult>(200)
+    .streams_of::<ConfigMessage>()
     .fails(&[Code::KeyNotFound, Code::NoVersion])
     .fails(&[Code::OtherVersion, Code::VersionGone])
     .fails(&[Code::InvalidSchema, Code::SchemaNotFound])
-}
-
-fn policy() -> serde_json::Value {
-    fields()
-        .numbers("versions_max age_seconds_max?")
-        .named("ConfigKept")
-}
-
-fn schema_revision() -> serde_json::Value {
-    fields()
-        .texts("path")
-        .numbers("revision")
-        .named("ConfigSchemaRevision")
 }
 
 const CHANGES: &[Code] = &[
@@ -146,17 +90,6 @@ const CHANGES: &[Code] = &[
 ];
 
 fn changes() -> Vec<Operation> {
-    let published = || {
-        fields()
-            .texts("path")
-            .numbers("version revision")
-            .named("ConfigPublished")
-    };
-    let validated = fields().texts("path").numbers("schemas");
-    let deleted = fields()
-        .texts("path")
-        .booleans("deleted")
-        .numbers("revision");
     let change = |operation: Operation| {
         operation
             .conditional()
@@ -178,15 +111,7 @@ fn changes() -> Vec<Operation> {
         .query(schema::SET_PARAMS)
         .query(schema::VALIDATE_PARAMS)
         .takes_value()
-        .gives(
-            200,
-            either([
-                published(),
-                policy(),
-                schema_revision(),
-                validated.named("ConfigValidated"),
-            ]),
-        ),
+        .returns::<ConfigSetResult>(200),
         change(openapi::delete(
             "delete_config",
             PATH,
@@ -194,10 +119,7 @@ fn changes() -> Vec<Operation> {
         ))
         .query(change::PARAMS)
         .query(schema::PARAMS)
-        .gives(
-            200,
-            either([published(), deleted.named("ConfigSchemaDeleted")]),
-        ),
+        .returns::<ConfigDeleteResult>(200),
         change(openapi::post(
             "roll_back_config",
             PATH,
@@ -205,6 +127,6 @@ fn changes() -> Vec<Operation> {
         ))
         .query(change::ROLLBACK_PARAMS)
         .needs("rollback")
-        .gives(200, published()),
+        .returns::<ConfigPublished>(200),
     ]
 }

@@ -24,6 +24,7 @@ mod schema;
 mod show;
 mod watch;
 
+use caucus_http_types::names::ConfigNamespaces;
 use caucus_recipes::config::Path;
 use http::{Method, Response};
 
@@ -42,30 +43,32 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, 
     if text.is_empty() {
         let answer = match *call.method() {
             Method::POST => change::publish(call).await,
-            Method::GET | Method::HEAD if call.has_param("effective") => {
+            Method::GET | Method::HEAD if call.query.selects("effective") => {
                 show::effective(call).await
             }
-            Method::GET | Method::HEAD => listing::page(call, "config", "namespaces").await,
+            Method::GET | Method::HEAD => listing::page::<ConfigNamespaces>(call, "config")
+                .await
+                .map(Into::into),
             _ => Err(Problem::method_not_allowed("GET, HEAD, POST")),
         };
         return answer.map(reply::whole);
     }
     let path = Path::parse(text).ok_or_else(bad_path)?;
-    if call.has_param("policy") {
+    if call.query.selects("policy") {
         return show::policy(call, &path).await.map(reply::whole);
     }
-    if call.has_param("schema") {
+    if call.query.selects("schema") {
         return schema::handle(call, &path).await.map(reply::whole);
     }
     let answer = match (call.method().as_str(), path.is_value()) {
-        ("GET", _) if call.has_param("watch") => {
+        ("GET", _) if call.query.selects("watch") => {
             return watch::begin(call, path).await.map(reply::streamed);
         }
         ("GET" | "HEAD", false) => show::list(call, &path).await,
-        ("GET" | "HEAD", true) if call.has_param("history") => show::history(call, &path).await,
-        ("GET" | "HEAD", true) if call.has_param("diff") => show::diff(call, &path).await,
+        ("GET" | "HEAD", true) if call.query.selects("history") => show::history(call, &path).await,
+        ("GET" | "HEAD", true) if call.query.selects("diff") => show::diff(call, &path).await,
         ("GET" | "HEAD", true) => show::one(call, &path).await,
-        ("PUT", true) if call.has_param("validate") => schema::validate(call, &path).await,
+        ("PUT", true) if call.query.selects("validate") => schema::validate(call, &path).await,
         ("PUT", true) => change::set(call, path).await,
         ("DELETE", true) => change::delete(call, path).await,
         ("POST", true) => change::rollback(call, path).await,

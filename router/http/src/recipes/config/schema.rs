@@ -1,6 +1,10 @@
 //! Handlers for the JSON Schemas of configuration values.
 
 use caucus_api::shard::Record;
+use caucus_http_types::Json;
+use caucus_http_types::config::{
+    ConfigSchema, ConfigSchemaDeleted, ConfigSchemaRevision, ConfigSchemas, ConfigValidated,
+};
 use caucus_recipes::config::{Error, Path, schema};
 use serde_json::value::RawValue;
 
@@ -9,7 +13,7 @@ use crate::body;
 use crate::call::HttpCall;
 use crate::params::Params;
 use crate::problem::{Problem, invalid};
-use crate::reply::{self, Answer};
+use crate::reply::{Answer, Reply};
 
 pub(super) const PARAMS: &[&str] = &["timeout", "schema"];
 pub(super) const SET_PARAMS: &[&str] = &["timeout", "schema", "force"];
@@ -42,15 +46,16 @@ async fn get(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
     let (_, deadline) = call.query(PARAMS)?;
     let (path, record, revision) = schema::get(call.frontend, path, deadline).await?;
     // A direct write to the key can store any bytes.
-    let json: &RawValue = serde_json::from_slice(&record.value).map_err(|error| {
+    let json = serde_json::from_slice(&record.value).map_err(|error| {
         let (path, why) = (path.to_string(), error.to_string());
         Error::from(schema::ValidationError::InvalidSchema { path, why })
     })?;
-    Ok(reply::object_at(revision, |object| {
-        object.text("path", &path.to_string());
-        object.json("schema", json.get());
-        object.number("revision", record.mod_revision);
-    }))
+    let body = ConfigSchema {
+        path: path.to_string(),
+        schema: Json(Some(json)),
+        revision: record.mod_revision,
+    };
+    Ok(Reply::at(revision, &body).into())
 }
 
 async fn list(call: HttpCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
@@ -58,46 +63,50 @@ async fn list(call: HttpCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
     let (after, limit) = show::page(&params, prefix)?;
     let (schemas, more, revision) =
         schema::list(call.frontend, prefix, after.as_ref(), limit, deadline).await?;
-    Ok(reply::object_at(revision, |object| {
-        object.objects("schemas", &schemas, |object, (path, revision)| {
-            object.text("path", &path.to_string());
-            object.number("revision", *revision);
-        });
-        object.boolean("more", more);
-    }))
+    let schemas = schemas.iter().map(|(path, revision)| ConfigSchemaRevision {
+        path: path.to_string(),
+        revision: *revision,
+    });
+    let body = ConfigSchemas {
+        schemas: schemas.collect(),
+        more,
+    };
+    Ok(Reply::at(revision, &body).into())
 }
 
 async fn set(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
-    let params = call.parse(SET_PARAMS)?;
+    let params = call.checked_query(SET_PARAMS)?;
     require_flag(&params, "schema")?;
     let (expect, force) = (change::expected(&call, &params)?, params.flag("force")?);
     let content = call.payload.read().await?;
     let deadline = call.deadline_of(&params)?;
     let json = content.slice_ref(body::parse::<&RawValue>(&content)?.get().as_bytes());
     let revision = schema::set(call.frontend, path, json, expect.as_ref(), force, deadline).await?;
-    Ok(reply::object_at(revision, |object| {
-        object.text("path", &path.to_string());
-        object.number("revision", revision.0);
-    }))
+    let body = ConfigSchemaRevision {
+        path: path.to_string(),
+        revision: revision.0,
+    };
+    Ok(Reply::at(revision, &body).into())
 }
 
 async fn delete(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
-    let params = call.parse(PARAMS)?;
+    let params = call.checked_query(PARAMS)?;
     require_flag(&params, "schema")?;
     let deadline = call.deadline_of(&params)?;
     let expect = change::expected(&call, &params)?;
     let (deleted, revision) =
         schema::delete(call.frontend, path, expect.as_ref(), deadline).await?;
-    Ok(reply::object_at(revision, |object| {
-        object.text("path", &path.to_string());
-        object.boolean("deleted", deleted);
-        object.number("revision", revision.0);
-    }))
+    let body = ConfigSchemaDeleted {
+        path: path.to_string(),
+        deleted,
+        revision: revision.0,
+    };
+    Ok(Reply::at(revision, &body).into())
 }
 
 /// Validates a value without publishing it.
 pub(super) async fn validate(mut call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
-    let params = call.parse(VALIDATE_PARAMS)?;
+    let params = call.checked_query(VALIDATE_PARAMS)?;
     require_flag(&params, "validate")?;
     let (value, content_type, _) = change::read_value(&mut call).await?;
     let record = Record {
@@ -107,8 +116,9 @@ pub(super) async fn validate(mut call: HttpCall<'_>, path: &Path) -> Result<Answ
     };
     let deadline = call.deadline_of(&params)?;
     let (schemas, revision) = schema::validate(call.frontend, path, record, deadline).await?;
-    Ok(reply::object_at(revision, |object| {
-        object.text("path", &path.to_string());
-        object.number("schemas", schemas as u64);
-    }))
+    let body = ConfigValidated {
+        path: path.to_string(),
+        schemas: schemas as u64,
+    };
+    Ok(Reply::at(revision, &body).into())
 }

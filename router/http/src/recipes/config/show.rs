@@ -1,15 +1,22 @@
 //! Handlers that read current values and past versions.
 
+use caucus_api::shard::Record;
+use caucus_http_types::Json;
+use caucus_http_types::config::{
+    ConfigDeletion, ConfigDifference, ConfigDifferences, ConfigEffective, ConfigHistory,
+    ConfigKept, ConfigLayered, ConfigValue, ConfigValues, ConfigVersion, PolicyBody,
+};
+use caucus_recipes::Written;
 use caucus_recipes::config::{self, ConfigEntry, Difference, Error, Meta, Path, VersionPolicy};
 use http::{Method, StatusCode};
 
 use super::{bad_path, path};
 use crate::call::{HttpCall, check_count};
 use crate::condition::{PreconditionResult, ReadConditions};
-use crate::json::ObjectWriter;
+use crate::json::value_fields;
 use crate::params::{self, Params, impossible};
 use crate::problem::{Problem, invalid};
-use crate::reply::{self, Answer};
+use crate::reply::{self, Answer, Reply};
 
 /// The maximum number of values or versions per page.
 pub(super) const PAGE_MAX: usize = 1000;
@@ -26,33 +33,25 @@ pub(super) const LIST_PARAMS: &[&str] = &["timeout", "limit", "after"];
 pub(super) const EFFECTIVE_PARAMS: &[&str] = &["timeout", "effective"];
 pub(super) const POLICY_PARAMS: &[&str] = &["timeout", "policy"];
 
-#[derive(Default, serde::Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct PolicyBody {
-    versions_max: Option<u64>,
-    age_seconds_max: Option<u64>,
-}
-
 /// Returns the current value or a given version. The version is the ETag.
 pub(super) async fn one(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
     let (params, deadline) = call.query(ONE_PARAMS)?;
     let condition = ReadConditions::parse(&call.parts.headers)?;
-    let (answer, version) = match params.number("version", 1..=usize::MAX >> 1)? {
+    let (answer, version): (Answer, _) = match params.number("version", 1..=usize::MAX >> 1)? {
         None => {
             let (entry, revision) = config::get(call.frontend, path, deadline).await?;
-            let answer = reply::object_at(revision, |object| write_entry(object, &entry));
+            let answer = Reply::at(revision, &shown_entry(&entry)).into();
             (answer, entry.meta.map(|meta| meta.version))
         }
         Some(version) => {
             let found = config::version(call.frontend, path, version as u64, deadline);
             let (found, revision) = found.await?;
-            let answer = reply::object_at(revision, |object| {
-                object.text("path", &path.to_string());
-                if let Some(record) = &found.record {
-                    object.value(record);
+            let answer = match &found.record {
+                Some(record) => {
+                    Reply::at(revision, &shown_value(path, record, Some(&found.meta))).into()
                 }
-                write_meta(object, &found.meta);
-            });
+                None => Reply::at(revision, &shown_deletion(path, &found.meta)).into(),
+            };
             (answer, Some(found.meta.version))
         }
     };
@@ -71,13 +70,43 @@ pub(super) async fn one(call: HttpCall<'_>, path: &Path) -> Result<Answer, Probl
     Ok(answer)
 }
 
-pub(super) fn write_meta(object: &mut ObjectWriter<'_>, meta: &Meta) {
-    object.number("version", meta.version);
-    object.text("author", &meta.author);
-    object.text("comment", &meta.comment);
-    object.number("time_ms", meta.time_ms);
-    if meta.deleted {
-        object.boolean("deleted", true);
+pub(super) fn shown_entry(entry: &ConfigEntry) -> ConfigValue {
+    ConfigValue {
+        revision: Some(entry.record.mod_revision),
+        ..shown_value(&entry.path, &entry.record, entry.meta.as_ref())
+    }
+}
+
+fn shown_value(path: &Path, record: &Record, meta: Option<&Meta>) -> ConfigValue {
+    let (value, value64, content_type) = value_fields(&record.content_type, &record.value);
+    ConfigValue {
+        path: path.to_string(),
+        value,
+        value64,
+        content_type,
+        meta: meta.map(shown_meta).unwrap_or_default(),
+        revision: None,
+    }
+}
+
+fn shown_deletion(path: &Path, meta: &Meta) -> ConfigDeletion {
+    ConfigDeletion {
+        path: path.to_string(),
+        version: meta.version,
+        author: meta.author.clone(),
+        comment: meta.comment.clone(),
+        time_ms: meta.time_ms,
+        deleted: true,
+    }
+}
+
+pub(super) fn shown_meta(meta: &Meta) -> ConfigVersion {
+    ConfigVersion {
+        version: Some(meta.version),
+        author: Some(meta.author.clone()),
+        comment: Some(meta.comment.clone()),
+        time_ms: Some(meta.time_ms),
+        deleted: meta.deleted.then_some(true),
     }
 }
 
@@ -88,11 +117,12 @@ pub(super) async fn history(call: HttpCall<'_>, path: &Path) -> Result<Answer, P
     let before = params.number("before", 1..=usize::MAX >> 1)?.unwrap_or(0);
     let found = config::history(call.frontend, path, before as u64, limit, deadline);
     let (versions, more, revision) = found.await?;
-    Ok(reply::object_at(revision, |object| {
-        object.text("path", &path.to_string());
-        object.objects("versions", &versions, write_meta);
-        object.boolean("more", more);
-    }))
+    let body = ConfigHistory {
+        path: path.to_string(),
+        versions: versions.iter().map(shown_meta).collect(),
+        more,
+    };
+    Ok(Reply::at(revision, &body).into())
 }
 
 pub(super) async fn diff(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
@@ -106,28 +136,28 @@ pub(super) async fn diff(call: HttpCall<'_>, path: &Path) -> Result<Answer, Prob
     let (before, _) = config::version(call.frontend, path, from, deadline).await?;
     let (after, revision) = config::version(call.frontend, path, to, deadline).await?;
     let difference = config::compare(before.record, after.record, deadline).await?;
-    Ok(reply::object_at(revision, |object| {
-        object.text("path", &path.to_string());
-        object.number("from", from);
-        object.number("to", to);
-        match difference {
-            Difference::Json { changes, more } => {
-                object.objects("changes", &changes, |object, (at, from, to)| {
-                    object.text("at", at);
-                    for (side, value) in [("from", from), ("to", to)] {
-                        if let Some(value) = value {
-                            object.json(side, value.get());
-                        }
-                    }
-                });
-                if more {
-                    object.boolean("more", true);
-                }
-            }
-            Difference::Text(text) => object.text("unified", &text),
-            Difference::Bytes(same) => object.boolean("same", same),
+    let mut body = ConfigDifferences {
+        path: path.to_string(),
+        from,
+        to,
+        ..ConfigDifferences::default()
+    };
+    match difference {
+        Difference::Json { changes, more } => {
+            let json = |side: Option<Written>| {
+                side.map_or(Json::default(), |it| Json::parse(it.get().as_bytes()))
+            };
+            let changes = changes.into_iter().map(|(at, from, to)| ConfigDifference {
+                at,
+                from: json(from),
+                to: json(to),
+            });
+            (body.changes, body.more) = (Some(changes.collect()), more);
         }
-    }))
+        Difference::Text(text) => body.unified = Some(text),
+        Difference::Bytes(same) => body.same = Some(same),
+    }
+    Ok(Reply::at(revision, &body).into())
 }
 
 /// Returns the `after` and `limit` parameters of a listing.
@@ -145,19 +175,11 @@ pub(super) async fn list(call: HttpCall<'_>, prefix: &Path) -> Result<Answer, Pr
     let (after, limit) = page(&params, prefix)?;
     let listed = config::list(call.frontend, prefix, after.as_ref(), limit, None, deadline);
     let listed = listed.await?;
-    Ok(reply::object_at(listed.revision, |object| {
-        object.objects("entries", &listed.entries, write_entry);
-        object.boolean("more", listed.more);
-    }))
-}
-
-pub(super) fn write_entry(object: &mut ObjectWriter<'_>, entry: &ConfigEntry) {
-    object.text("path", &entry.path.to_string());
-    object.value(&entry.record);
-    if let Some(meta) = &entry.meta {
-        write_meta(object, meta);
-    }
-    object.number("revision", entry.record.mod_revision);
+    let body = ConfigValues {
+        entries: listed.entries.iter().map(shown_entry).collect(),
+        more: listed.more,
+    };
+    Ok(Reply::at(listed.revision, &body).into())
 }
 
 pub(super) async fn effective(call: HttpCall<'_>) -> Result<Answer, Problem> {
@@ -170,13 +192,23 @@ pub(super) async fn effective(call: HttpCall<'_>) -> Result<Answer, Problem> {
         return Err(invalid(format!("at most {LAYERS_MAX} layers are allowed")));
     }
     let (merged, revision) = config::effective(call.frontend, &layers, deadline).await?;
-    Ok(reply::object_at(revision, |object| {
-        object.objects("entries", &merged, |object, (name, entry)| {
-            object.text("name", name);
-            write_entry(object, entry);
-        });
-        object.number("revision", revision.0);
-    }))
+    let entries = merged.into_iter().map(|(name, entry)| {
+        let shown = shown_entry(&entry);
+        ConfigLayered {
+            name,
+            path: shown.path,
+            value: shown.value,
+            value64: shown.value64,
+            content_type: shown.content_type,
+            meta: shown.meta,
+            revision: entry.record.mod_revision,
+        }
+    });
+    let body = ConfigEffective {
+        entries: entries.collect(),
+        revision: revision.0,
+    };
+    Ok(Reply::at(revision, &body).into())
 }
 
 fn layer(encoded: &str) -> Result<Path, Problem> {
@@ -195,6 +227,9 @@ pub(super) async fn policy(mut call: HttpCall<'_>, path: &Path) -> Result<Answer
         Method::GET => config::policy(frontend, namespace, deadline).await?,
         Method::PUT => {
             let (requested, _) = call.json::<PolicyBody>().await?;
+            if call.query.find("policy").is_some_and(|flag| flag.is_off()) {
+                return Err(params::impossible("policy", "`true` or omitted"));
+            }
             let versions_max = requested.versions_max;
             let policy = VersionPolicy {
                 versions_max: versions_max.unwrap_or(VersionPolicy::default().versions_max),
@@ -206,10 +241,9 @@ pub(super) async fn policy(mut call: HttpCall<'_>, path: &Path) -> Result<Answer
         }
         _ => return Err(Problem::method_not_allowed("GET, PUT")),
     };
-    Ok(reply::object_at(frontend.highest(), |object| {
-        object.number("versions_max", policy.versions_max);
-        if let Some(age) = policy.age_seconds_max {
-            object.number("age_seconds_max", age);
-        }
-    }))
+    let body = ConfigKept {
+        versions_max: policy.versions_max,
+        age_seconds_max: policy.age_seconds_max,
+    };
+    Ok(Reply::at(frontend.highest(), &body).into())
 }

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use caucus_http_types::config::{self as shown, ConfigChanges, ConfigMessage, ConfigSnapshot};
 use caucus_recipes::config::{ConfigChange, ConfigWatch, Path};
 use caucus_ring::Revision;
 use caucus_router::{Error, Reason};
 use tokio::time::Instant;
 
-use super::show::{write_entry, write_meta};
+use super::show::{shown_entry, shown_meta};
 use crate::call::HttpCall;
 use crate::frames::{self, Frames, MessageSource, StreamPosition};
+use crate::json::value_fields;
 use crate::problem::Problem;
 use crate::reply::Streamed;
 
@@ -69,13 +71,12 @@ impl Watching {
         // Only the last message has an ID, because a partial snapshot cannot be resumed.
         let id = (!listed.more).then_some(listed.revision.0);
         frames.shared(self.watch.results(after), "state", |frames| {
-            frames.message("state", id, |object| {
-                object.objects("entries", &listed.entries, write_entry);
-                match id {
-                    Some(at) => object.number("revision", at),
-                    None => object.boolean("more", true),
-                }
+            let message = ConfigMessage::State(ConfigSnapshot {
+                entries: listed.entries.iter().map(shown_entry).collect(),
+                revision: id,
+                more: listed.more,
             });
+            frames.send(id, &message);
         });
         self.state = listed.more.then(|| State {
             is_compacted: false,
@@ -119,18 +120,24 @@ impl MessageSource for Watching {
 }
 
 fn write_changes(frames: &mut Frames, changes: &BTreeMap<Path, ConfigChange>, revision: Revision) {
-    frames.message("published", Some(revision.0), |object| {
-        object.objects("changes", changes, |object, (path, change)| {
-            object.text("path", &path.to_string());
-            if let Some(record) = &change.record {
-                object.value(record);
-            }
-            match &change.meta {
-                Some(meta) => write_meta(object, meta),
-                None if change.record.is_none() => object.boolean("deleted", true),
-                None => {}
-            }
-        });
-        object.number("revision", revision.0);
+    let message = ConfigMessage::Published(ConfigChanges {
+        changes: changes.iter().map(shown_change).collect(),
+        revision: revision.0,
     });
+    frames.send(Some(revision.0), &message);
+}
+
+fn shown_change((path, change): (&Path, &ConfigChange)) -> shown::ConfigChange {
+    let mut shown = shown::ConfigChange {
+        path: path.to_string(),
+        meta: change.meta.as_ref().map(shown_meta).unwrap_or_default(),
+        ..shown::ConfigChange::default()
+    };
+    if let Some(record) = &change.record {
+        let (value, value64, content_type) = value_fields(&record.content_type, &record.value);
+        (shown.value, shown.value64, shown.content_type) = (value, value64, Some(content_type));
+    } else if change.meta.is_none() {
+        shown.meta.deleted = Some(true);
+    }
+    shown
 }

@@ -2,111 +2,72 @@
 
 use std::time::Duration;
 
+use caucus_http_types::topics::{
+    self as shown, ConsumerAck, ConsumerFetch, ConsumerMake, ConsumerPosition, ConsumerSeek,
+    Consumers, FetchedMessages, Messages,
+};
 use caucus_recipes::topics::{self, Consumer, MESSAGES_MAX, StartOffset};
 use http::StatusCode;
-use serde_json::Value;
 use tokio::time::Instant;
 
-use super::messages::{page_answer, page_limits, write_message, write_skipped};
+use super::messages::{page_limits, shown_message, shown_page};
 use super::{begin_of, generation};
-use crate::body::or_default;
 use crate::call::{self, HttpCall, TIMEOUT, check_count, wait};
 use crate::contract::ClientDisconnect;
-use crate::json::ObjectWriter;
 use crate::problem::{Code, Problem, invalid};
-use crate::reply::{self, Answer};
+use crate::reply::{self, Answer, Reply};
 
 /// The maximum visibility timeout in seconds.
 const VISIBLE_S_MAX: f64 = 43_200.0;
 const VISIBLE_S_DEFAULT: f64 = 30.0;
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "ConsumerMake")]
-pub(super) struct ConsumerBody {
-    /// The start position: `first`, `last` or an offset.
-    #[serde(default)]
-    from: Value,
-    /// Whether each message is delivered to only one of several members.
-    #[serde(default, deserialize_with = "or_default")]
-    shared: bool,
-}
-
-#[derive(Default, serde::Deserialize, schemars::JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schemars(rename = "ConsumerAck")]
-pub(super) struct AckBody {
-    /// Acknowledges all messages up to this offset, or only this message for a shared consumer.
-    offset: Option<u64>,
-    from: Option<u64>,
-    to: Option<u64>,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "ConsumerSeek")]
-pub(super) struct SeekBody {
-    offset: u64,
-}
-
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "ConsumerFetch")]
-pub(super) struct FetchBody {
-    /// The name of the fetching member.
-    member: String,
-    /// The maximum number of messages. Defaults to 1.
-    #[serde(default)]
-    count: Option<usize>,
-    /// The visibility timeout: the seconds until unacknowledged messages are redelivered. Defaults to 30.
-    #[serde(default)]
-    visible: Option<f64>,
-    /// The maximum wait for messages, in seconds.
-    #[serde(default, deserialize_with = "or_default")]
-    wait: f64,
-}
-
-pub(super) async fn list(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
+pub(super) async fn list(call: HttpCall<'_>, topic: &str) -> Result<Reply<Consumers>, Problem> {
     let (consumers, next) = topics::consumers(call.frontend, topic, call.deadline).await?;
-    Ok(reply::object_at(call.frontend.highest(), |object| {
-        object.objects("consumers", &consumers, |object, (name, consumer)| {
-            write_consumer(object, name, consumer, next);
-        });
-    }))
+    let consumers = consumers
+        .iter()
+        .map(|(name, it)| shown(name, it, next))
+        .collect();
+    Ok(Reply::at(call.frontend.highest(), &Consumers { consumers }))
 }
 
-fn write_consumer(object: &mut ObjectWriter<'_>, name: &str, consumer: &Consumer, next: u64) {
-    object.text("consumer", name);
-    object.boolean("shared", consumer.shared);
-    object.number("acked", consumer.acked);
-    object.number("lag", consumer.lag(next));
-    write_skipped(object, consumer.skipped);
-    if consumer.shared {
-        object.number("pending", consumer.pending());
+fn shown(name: &str, consumer: &Consumer, next: u64) -> shown::Consumer {
+    shown::Consumer {
+        consumer: name.to_owned(),
+        shared: consumer.shared,
+        acked: consumer.acked,
+        lag: consumer.lag(next),
+        skipped: consumer.skipped,
+        pending: consumer.shared.then(|| consumer.pending()),
     }
 }
 
-pub(super) async fn get(call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
+pub(super) async fn get(
+    call: HttpCall<'_>,
+    topic: &str,
+    name: &str,
+) -> Result<Reply<shown::Consumer>, Problem> {
     let (consumer, next) = topics::consumer(call.frontend, topic, name, call.deadline).await?;
-    Ok(shown(&call, name, &consumer, next))
+    let consumer = shown(name, &consumer, next);
+    Ok(Reply::at(call.frontend.highest(), &consumer))
 }
 
 pub(super) async fn create(
     mut call: HttpCall<'_>,
     topic: &str,
     name: &str,
-) -> Result<Answer, Problem> {
-    let (ConsumerBody { from, shared }, _) = call.json().await?;
-    let from = match from {
-        Value::Null => StartOffset::First,
-        Value::String(text) => begin_of(text.as_bytes())?,
-        other => begin_of(other.to_string().as_bytes())?,
+) -> Result<Reply<shown::Consumer>, Problem> {
+    let (ConsumerMake { from, shared }, _) = call.json().await?;
+    let from = match from.get() {
+        None | Some("null") => StartOffset::First,
+        Some(json) => {
+            let text: Option<String> = serde_json::from_str(json).ok();
+            begin_of(text.as_deref().unwrap_or(json).as_bytes())?
+        }
     };
     let created = topics::create_consumer(call.frontend, topic, name, from, shared, call.deadline);
     let (consumer, next) = created.await?;
-    let mut answer = shown(&call, name, &consumer, next);
-    *answer.status_mut() = StatusCode::CREATED;
-    Ok(answer)
+    let reply = Reply::at(call.frontend.highest(), &shown(name, &consumer, next));
+    Ok(reply.with_status(StatusCode::CREATED))
 }
 
 pub(super) async fn remove(call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
@@ -114,29 +75,23 @@ pub(super) async fn remove(call: HttpCall<'_>, topic: &str, name: &str) -> Resul
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
-fn shown(call: &HttpCall<'_>, name: &str, consumer: &Consumer, next: u64) -> Answer {
-    reply::object_at(call.frontend.highest(), |object| {
-        write_consumer(object, name, consumer, next);
-    })
-}
-
 pub(super) async fn messages(
     call: HttpCall<'_>,
     topic: &str,
     name: &str,
-) -> Result<Answer, Problem> {
+) -> Result<Reply<Messages>, Problem> {
     let limits = page_limits(&call)?;
     let read = topics::unacknowledged(call.frontend, topic, name, limits, call.deadline);
     let (page, skipped) = read.await?;
-    Ok(page_answer(&call, &page, skipped))
+    Ok(shown_page(&call, &page, skipped))
 }
 
 pub(super) async fn ack(
     mut call: HttpCall<'_>,
     topic: &str,
     name: &str,
-) -> Result<Answer, Problem> {
-    let (requested, _) = call.json::<AckBody>().await?;
+) -> Result<Reply<ConsumerPosition>, Problem> {
+    let (requested, _) = call.json::<ConsumerAck>().await?;
     let range = match (requested.offset, requested.from, requested.to) {
         (Some(offset), None, None) => (offset, offset.saturating_add(1)),
         (None, Some(from), Some(to)) if from <= to => (from, to.saturating_add(1)),
@@ -156,8 +111,8 @@ pub(super) async fn seek(
     mut call: HttpCall<'_>,
     topic: &str,
     name: &str,
-) -> Result<Answer, Problem> {
-    let (SeekBody { offset }, _) = call.json().await?;
+) -> Result<Reply<ConsumerPosition>, Problem> {
+    let (ConsumerSeek { offset }, _) = call.json().await?;
     let generation = generation(&call)?.unwrap_or_default();
     let consumer = topics::seek(
         call.frontend,
@@ -171,21 +126,20 @@ pub(super) async fn seek(
     Ok(acked(&call, &consumer))
 }
 
-fn acked(call: &HttpCall<'_>, consumer: &Consumer) -> Answer {
-    reply::object_at(call.frontend.highest(), |object| {
-        object.number("acked", consumer.acked);
-    })
+fn acked(call: &HttpCall<'_>, consumer: &Consumer) -> Reply<ConsumerPosition> {
+    let acked = consumer.acked;
+    Reply::at(call.frontend.highest(), &ConsumerPosition { acked })
 }
 
 pub(super) async fn fetch(
     mut call: HttpCall<'_>,
     topic: &str,
     name: &str,
-) -> Result<Answer, Problem> {
+) -> Result<Reply<FetchedMessages>, Problem> {
     // For compatibility, an invalid timeout selects the default.
-    let timeout = call.timeout(&call.parse(TIMEOUT)?);
+    let timeout = call.timeout(&call.checked_query(TIMEOUT)?);
     let timeout = timeout.unwrap_or(call.frontend.options().timeout);
-    let (requested, _) = call.json::<FetchBody>().await?;
+    let (requested, _) = call.json::<ConsumerFetch>().await?;
     call::check_name(&requested.member)?;
     let count = requested.count.unwrap_or(1);
     check_count("count", count, MESSAGES_MAX)?;
@@ -209,9 +163,10 @@ pub(super) async fn fetch(
             "the client has disconnected",
         ));
     }
-    Ok(reply::object_at(call.frontend.highest(), |object| {
-        object.objects("messages", &fetched.messages, write_message);
-        object.number("times", u64::from(fetched.times));
-        write_skipped(object, fetched.skipped);
-    }))
+    let fetched = FetchedMessages {
+        messages: fetched.messages.iter().map(shown_message).collect(),
+        times: fetched.times,
+        skipped: fetched.skipped,
+    };
+    Ok(Reply::at(call.frontend.highest(), &fetched))
 }

@@ -5,31 +5,26 @@ mod described;
 mod messages;
 mod stream;
 
+use caucus_http_types::topics::{Topic, TopicLimits, TopicSet};
 use caucus_recipes::topics::{self, Policy, StartOffset, TopicGeneration};
 
-use crate::body::or_default;
 use crate::call::HttpCall;
 use crate::condition;
 use crate::idempotency::GENERATION;
-use crate::json::ObjectWriter;
 use crate::params::{Params, impossible};
 use crate::problem::Problem;
-use crate::reply::{self, Answer};
+use crate::reply::{self, Answer, Reply};
 
 pub(crate) use self::described::operations;
 
-#[derive(serde::Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "TopicSet")]
-struct TopicBody {
-    #[serde(default, deserialize_with = "or_default")]
-    retention: Policy,
-}
-
-async fn set(mut call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
-    let (requested, _) = call.json::<TopicBody>().await?;
+async fn set(mut call: HttpCall<'_>, topic: &str) -> Result<Reply<Topic>, Problem> {
+    let (TopicSet { retention }, _) = call.json().await?;
     let must_exist = condition::required_existence(condition::of_write(&call.parts.headers)?)?;
-    let policy = &requested.retention;
+    let policy = &Policy {
+        messages_max: retention.messages_max,
+        bytes_max: retention.bytes_max,
+        age_seconds_max: retention.age_seconds_max,
+    };
     let set = topics::set_policy(call.frontend, topic, policy, must_exist, call.deadline).await?;
     set.ok_or_else(|| condition::wrong_existence(must_exist == Some(false)))?;
     caucus_access::changes::record();
@@ -41,27 +36,21 @@ async fn remove(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
     Ok(reply::done_at(revision))
 }
 
-async fn show(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
+async fn show(call: HttpCall<'_>, topic: &str) -> Result<Reply<Topic>, Problem> {
     let status = topics::show(call.frontend, topic, call.deadline).await?;
-    Ok(reply::object_at(call.frontend.highest(), |object| {
-        object.text("topic", topic);
-        object.number("generation", status.generation.0);
-        object.number("first", status.first);
-        object.number("next", status.next);
-        object.number("bytes", status.bytes);
-        let mut retention = ObjectWriter::begin(object.field("retention"));
-        let policy = status.policy;
-        for (name, limit) in [
-            ("messages_max", policy.messages_max),
-            ("bytes_max", policy.bytes_max),
-            ("age_seconds_max", policy.age_seconds_max),
-        ] {
-            if let Some(limit) = limit {
-                retention.number(name, limit);
-            }
-        }
-        retention.end();
-    }))
+    let shown = Topic {
+        topic: topic.to_owned(),
+        generation: Some(status.generation.0),
+        first: status.first,
+        next: status.next,
+        bytes: status.bytes,
+        retention: TopicLimits {
+            messages_max: status.policy.messages_max,
+            bytes_max: status.policy.bytes_max,
+            age_seconds_max: status.policy.age_seconds_max,
+        },
+    };
+    Ok(Reply::at(call.frontend.highest(), &shown))
 }
 
 /// Returns the generation to which the request's offsets belong, if the client names one.

@@ -1,12 +1,13 @@
 //! Streams subscriptions over HTTP.
 
 use bytes::Bytes;
+use caucus_http_types::topics::{TopicEvent, TopicGap};
 use caucus_recipes::topics::{
     self, Error, StartOffset, StoredMessage, Subscription, TopicDelivery, TopicPosition,
 };
 use caucus_ring::FormatLevel;
 
-use super::messages::write_message;
+use super::messages::shown_message;
 use super::{begin, generation};
 use crate::call::HttpCall;
 use crate::frames::{self, Frames, MessageSource, StreamPosition};
@@ -90,21 +91,21 @@ impl MessageSource for Subscribed {
                 to,
                 is_recreated,
             } => {
-                frames.message("gone", None, |object| {
-                    object.number("from", from);
-                    object.number("first", to.offset);
-                    object.number("generation", to.generation.0);
-                    object.boolean("recreated", is_recreated);
-                });
+                let gap = TopicGap {
+                    from,
+                    first: to.offset,
+                    generation: Some(to.generation.0),
+                    recreated: Some(is_recreated),
+                };
+                frames.send(None, &TopicEvent::Gone(gap));
                 return Ok(());
             }
         };
         let key = self.key.as_ref();
         let is_wanted = |stored: &&StoredMessage| key.is_none_or(|key| stored.message.key == *key);
         for stored in messages.iter().filter(is_wanted) {
-            frames.message("message", Some(stored.offset), |object| {
-                write_message(object, stored);
-            });
+            let message = shown_message(stored);
+            frames.send(Some(stored.offset), &TopicEvent::Message { message });
         }
         Ok(())
     }

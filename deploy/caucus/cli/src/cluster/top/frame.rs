@@ -1,54 +1,81 @@
 //! One frame of `caucus top`.
 
+use caucus_http_types::activity::{
+    Busy, ClusterTraffic, MissingReason, TrafficRates, UserLoad, UserLoads,
+};
 use console::truncate_str;
-use serde_json::{Value, json};
 
 use crate::clock::unix_ms;
 use crate::endpoints::Error;
 use crate::terminal::CellFormat::{Bytes, Count, ErrorRate, Latency, Name, Rate, Seconds, Status};
-use crate::terminal::{Column, Screen, Tone, items, units};
+use crate::terminal::{Column, Screen, Tone, cell, units};
 
 /// The lines of a frame that are not rows of nodes or hot spots.
 const FIXED_LINES: usize = 14;
 
-const TRAFFIC: &[Column] = &[
-    ("Protocol", "protocol", Name),
-    ("Node", "node", Name),
-    ("Name", "name", Name),
-    ("Requests/s", "current.total.requests_per_s", Rate),
-    ("Errors/s", "current.total.errors_per_s", ErrorRate),
-    ("p50", "current.total.p50_ms", Latency),
-    ("p99", "current.total.p99_ms", Latency),
-    ("Uptime", "uptime_s", Seconds),
-    ("No data", "reason", Status),
+/// A protocol, a node, or a node that did not respond.
+#[derive(Default)]
+struct TrafficRow {
+    protocol: &'static str,
+    node: Option<u32>,
+    name: Option<String>,
+    rates: Option<TrafficRates>,
+    uptime_s: Option<u64>,
+    reason: MissingReason,
+}
+
+const TRAFFIC: &[Column<TrafficRow>] = &[
+    ("Protocol", |it| cell(it.protocol), Name),
+    ("Node", |it| cell(it.node), Name),
+    ("Name", |it| cell(&it.name), Name),
+    (
+        "Requests/s",
+        |it| cell(it.rates.map(|it| it.requests_per_s)),
+        Rate,
+    ),
+    (
+        "Errors/s",
+        |it| cell(it.rates.map(|it| it.errors_per_s)),
+        ErrorRate,
+    ),
+    ("p50", |it| cell(it.rates.map(|it| it.p50_ms)), Latency),
+    ("p99", |it| cell(it.rates.map(|it| it.p99_ms)), Latency),
+    ("Uptime", |it| cell(it.uptime_s), Seconds),
+    ("No data", |it| cell(&it.reason), Status),
 ];
 
-const LOAD: &[Column] = &[
-    ("Vnode", "vnode", Name),
-    ("Group", "group", Name),
-    ("Requests/s", "requests_per_s", Rate),
-    ("Reads/s", "reads_per_s", Rate),
-    ("Writes/s", "writes_per_s", Rate),
-    ("Size", "bytes", Bytes),
-    ("Directory", "directory", Name),
-    ("Key", "key", Name),
+const LOAD: &[Column<Busy>] = &[
+    ("Vnode", |it| cell(it.vnode), Name),
+    ("Group", |it| cell(it.group), Name),
+    ("Requests/s", |it| cell(it.requests_per_s), Rate),
+    ("Reads/s", |it| cell(it.reads_per_s), Rate),
+    ("Writes/s", |it| cell(it.writes_per_s), Rate),
+    ("Size", |it| cell(it.bytes), Bytes),
+    ("Directory", |it| cell(it.directory.to_string()), Name),
+    ("Key", |it| cell(it.key.to_string()), Name),
 ];
 
-const USERS: &[Column] = &[
-    ("User", "user", Name),
-    ("Req/s", "requests_per_s", Rate),
-    ("Bytes/s", "bytes_per_s", Bytes),
-    ("Scanned/s", "scanned_bytes_per_s", Bytes),
-    ("Waits/s", "waits_per_s", Rate),
-    ("Refused/s", "refusals_per_s", ErrorRate),
-    ("Conns", "connections", Count),
-    ("Watches", "watches", Count),
+const USERS: &[Column<UserLoad>] = &[
+    ("User", |it| cell(&it.user), Name),
+    ("Req/s", |it| cell(it.requests_per_s), Rate),
+    ("Bytes/s", |it| cell(it.bytes_per_s), Bytes),
+    ("Scanned/s", |it| cell(it.scanned_bytes_per_s), Bytes),
+    ("Waits/s", |it| cell(it.waits_per_s), Rate),
+    ("Refused/s", |it| cell(it.refusals_per_s), ErrorRate),
+    ("Conns", |it| cell(it.connections), Count),
+    ("Watches", |it| cell(it.watches), Count),
 ];
+
+/// The lower half of a frame.
+pub(super) enum Ranking {
+    HotSpots(Vec<Busy>),
+    Users(UserLoads),
+}
 
 /// The responses for one frame. Either may fail without the other.
 pub(super) struct TopSample {
-    pub(super) traffic: Result<Value, Error>,
-    pub(super) load: Result<Value, Error>,
+    pub(super) traffic: Result<ClusterTraffic, Error>,
+    pub(super) load: Result<Ranking, Error>,
 }
 
 impl TopSample {
@@ -81,11 +108,11 @@ impl TopSample {
         }
         screen.gap();
         match &self.load {
-            Ok(usage) if usage["users"].is_array() => draw_users(screen, usage),
-            Ok(rows) if items(rows).is_empty() => {
+            Ok(Ranking::Users(usage)) => draw_users(screen, usage),
+            Ok(Ranking::HotSpots(rows)) if rows.is_empty() => {
                 screen.line(Tone::Normal, "The latest sample contains no hot spots.")
             }
-            Ok(rows) => screen.table(items(rows), LOAD),
+            Ok(Ranking::HotSpots(rows)) => screen.table(rows, LOAD),
             Err(error) => {
                 screen.paragraph(Tone::Bad, &format!("Hot spots are unavailable: {error}"))
             }
@@ -93,19 +120,19 @@ impl TopSample {
     }
 }
 
-fn draw_users(screen: &mut Screen, usage: &Value) {
-    let missing = items(&usage["missing"]).len() as u64;
+fn draw_users(screen: &mut Screen, usage: &UserLoads) {
+    let missing = usage.missing.len() as u64;
     if missing > 0 {
         let nodes = units::counted(missing, "node");
         screen.line(Tone::Bad, &format!("The usage of {nodes} is missing."));
     }
-    if usage["others_hidden"] == true {
+    if usage.others_hidden {
         screen.line(
             Tone::Faint,
             "The usage of other users requires the admin privilege.",
         );
     }
-    match items(&usage["users"]) {
+    match &usage.users[..] {
         [] => screen.line(
             Tone::Normal,
             "The latest sample contains no authenticated users.",
@@ -114,15 +141,8 @@ fn draw_users(screen: &mut Screen, usage: &Value) {
     }
 }
 
-fn requests(rates: &Value) -> f64 {
-    rates["requests_per_s"].as_f64().unwrap_or(0.0)
-}
-
-fn draw_totals(screen: &mut Screen, traffic: &Value) {
-    let history: Vec<f64> = items(&traffic["history"])
-        .iter()
-        .map(|step| requests(&step["total"]))
-        .collect();
+fn draw_totals(screen: &mut Screen, traffic: &ClusterTraffic) {
+    let history = Vec::from_iter(traffic.history.iter().map(|step| step.total.requests_per_s));
     let peak = history.iter().copied().fold(0.0, f64::max);
     if peak > 0.0 {
         let bars = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
@@ -136,22 +156,47 @@ fn draw_totals(screen: &mut Screen, traffic: &Value) {
             &format!("  5-minute peak: {} requests/s", units::rate(peak)),
         );
     }
-    let rows = ["http", "etcd", "zookeeper", "total"]
-        .map(|name| json!({ "protocol": name, "current": { "total": traffic["current"][name] } }));
+    let rows = [
+        ("http", traffic.current.http),
+        ("etcd", traffic.current.etcd),
+        ("zookeeper", traffic.current.zookeeper),
+        ("total", traffic.current.total),
+    ];
+    let rows = rows.map(|(protocol, rates)| TrafficRow {
+        protocol,
+        rates: Some(rates),
+        ..TrafficRow::default()
+    });
     screen.gap();
     screen.table(&rows, TRAFFIC);
 }
 
 /// Draws the nodes in ID order. If they do not fit, the unresponsive and the busiest ones are kept.
-fn draw_nodes(screen: &mut Screen, traffic: &Value, rows_max: usize) {
-    let mut nodes = items(&traffic["nodes"]).to_vec();
-    nodes.sort_by(|a, b| {
-        requests(&b["current"]["total"]).total_cmp(&requests(&a["current"]["total"]))
+fn draw_nodes(screen: &mut Screen, traffic: &ClusterTraffic, rows_max: usize) {
+    let missing = traffic.missing.iter().map(|it| TrafficRow {
+        node: Some(it.node),
+        name: it.name.clone(),
+        reason: it.reason.clone(),
+        ..TrafficRow::default()
     });
-    let mut nodes = [items(&traffic["missing"]), &nodes].concat();
+    let mut busiest = Vec::from_iter(&traffic.nodes);
+    busiest.sort_by(|a, b| {
+        f64::total_cmp(
+            &b.current.total.requests_per_s,
+            &a.current.total.requests_per_s,
+        )
+    });
+    let busiest = busiest.into_iter().map(|it| TrafficRow {
+        node: Some(it.node),
+        name: it.name.clone(),
+        rates: Some(it.current.total),
+        uptime_s: Some(it.uptime_s),
+        ..TrafficRow::default()
+    });
+    let mut nodes = Vec::from_iter(missing.chain(busiest));
     let hidden = nodes.len().saturating_sub(rows_max);
     nodes.truncate(rows_max);
-    nodes.sort_by_key(|node| node["node"].as_u64());
+    nodes.sort_by_key(|row| row.node);
     screen.gap();
     screen.table(&nodes, TRAFFIC);
     if hidden > 0 {
@@ -181,6 +226,8 @@ pub(super) fn redraw(screen: &Screen, rows: usize, columns: usize) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
     use crate::endpoints::Problem;
 
@@ -193,6 +240,11 @@ mod tests {
 
     fn frame(traffic: Result<Value, Error>, load: Result<Value, Error>) -> String {
         let mut screen = Screen::of_width(80);
+        let traffic = traffic.map(|it| serde_json::from_value(it).unwrap());
+        let load = load.map(|it| match it.is_array() {
+            true => Ranking::HotSpots(serde_json::from_value(it).unwrap()),
+            false => Ranking::Users(serde_json::from_value(it).unwrap()),
+        });
         TopSample { traffic, load }.draw(&mut screen, "http://a", Some(24));
         redraw(&screen, 24, 80)
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 
-use self::frame::TopSample;
+use self::frame::{Ranking, TopSample};
 use super::print_response;
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
@@ -93,10 +93,13 @@ async fn show_on_terminal(args: &Top, path: String) -> Result<(), Fatal> {
     let is_live = !args.once && terminal::can_redraw();
     let mut is_first = true;
     loop {
-        let (traffic, load) = tokio::join!(
-            endpoints.send_for_json(&traffic),
-            endpoints.send_for_json(&load)
-        );
+        let load = async {
+            match args.by == TopUnit::User {
+                true => endpoints.send_for(&load).await.map(Ranking::Users),
+                false => endpoints.send_for(&load).await.map(Ranking::HotSpots),
+            }
+        };
+        let (traffic, load) = tokio::join!(endpoints.send_for(&traffic), load);
         let sample = match (traffic, load) {
             // A running view outlasts an outage.
             (Err(_), Err(error)) if is_first || !error.is_retryable() => return Err(error.into()),

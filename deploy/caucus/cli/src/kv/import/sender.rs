@@ -3,14 +3,16 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use caucus_http_types::batch::{Batch, BatchDone, BatchOperation, BatchResult};
+use caucus_http_types::txn::TxnDone;
 use caucus_sdk::BatchRetries;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
-use serde_json::Value;
 
 use super::super::lines::ImportLine;
 use super::conditional;
 use crate::endpoints::{Ask, Endpoints, Error};
+use crate::request::body;
 
 /// The result of sending a chunk.
 #[derive(Debug, Default)]
@@ -148,7 +150,8 @@ impl Sender {
             self.lacks_read_permission.store(true, Ordering::Relaxed);
         }
         let body = unless_refused(response)?;
-        Ok(body.and_then(|body| serde_json::from_slice::<Value>(&body).ok()?["revision"].as_u64()))
+        let done = body.and_then(|body| serde_json::from_slice::<TxnDone>(&body).ok());
+        Ok(done.map(|done| done.revision))
     }
 
     /// Completes the lines of a batch that was sent after `revision` and may have been applied.
@@ -203,12 +206,12 @@ impl Sender {
     /// The request is not `repeatable`, so each attempt gets its full timeout. An attempt that is abandoned earlier may
     /// still run, and overwrite a later line.
     fn request(&self, lines: &[ImportLine]) -> Ask {
-        let operations: Vec<&str> = lines.iter().map(|line| line.operation.as_str()).collect();
-        let body = format!("{{\"operations\":[{}]}}", operations.join(","));
+        let puts = lines.iter().map(ImportLine::put);
+        let operations = puts.map(BatchOperation::Put).collect();
         Ask::new(Method::POST, "/v1/batch".to_owned())
             .header(CONTENT_TYPE, "application/json")
             .expect("the header is valid")
-            .body(body)
+            .body(body(&Batch { operations }))
             .retry_for(self.retry_timeout)
     }
 }
@@ -228,14 +231,11 @@ fn unless_refused<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
 
 /// Parses the results of a batch. Returns `None` unless there is one result per operation.
 fn results(body: &[u8], count: usize) -> Option<Vec<Result<(), BatchFailure>>> {
-    let mut response: Value = serde_json::from_slice(body).ok()?;
-    let Value::Array(results) = response.get_mut("results")?.take() else {
-        return None;
-    };
-    let read = |mut result: Value| match result.get_mut("error") {
-        Some(error) => Err(BatchFailure {
-            is_unknown: error["outcome"] != "not_applied",
-            error: Error::Refused(serde_json::from_value(error.take()).unwrap_or_default()),
+    let BatchDone { results, .. } = serde_json::from_slice(body).ok()?;
+    let read = |result: BatchResult| match result.error {
+        Some(problem) => Err(BatchFailure {
+            is_unknown: !problem.is_not_applied(),
+            error: Error::Refused(problem.into()),
         }),
         None => Ok(()),
     };

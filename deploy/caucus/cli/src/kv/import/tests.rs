@@ -59,7 +59,9 @@ impl Fake {
                     .unwrap()
                     .insert(key, put["value"].clone());
             }
-            return Ok(Response::new(Full::from(r#"{"revision": 1}"#)));
+            return Ok(Response::new(Full::from(
+                r#"{"succeeded": true, "revision": 1}"#,
+            )));
         };
         let keys: Vec<&str> = operations
             .iter()
@@ -91,7 +93,7 @@ impl Fake {
             .lock()
             .unwrap()
             .insert(key.to_owned(), put["value"].clone());
-        json!({"put": {"key": key}})
+        json!({"put": {"key": key, "revision": 1}})
     }
 }
 

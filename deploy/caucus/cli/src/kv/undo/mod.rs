@@ -4,8 +4,9 @@ mod pages;
 mod relative;
 mod summary;
 
-use self::pages::UndoRequest;
-use self::summary::UndoSummary;
+use caucus_http_types::undo::Undo;
+
+pub(crate) use self::summary::{KeyChange, UndoSummary};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::notice;
@@ -68,17 +69,17 @@ pub struct UndoArgs {
 pub(super) async fn run(args: UndoArgs) -> Result<(), Fatal> {
     let endpoints = args.target.cluster.connect()?;
     let to_time = relative::target_time(&args, &endpoints).await?;
-    let mut request = UndoRequest {
+    let mut request = Undo {
         prefix: args.prefix.clone().unwrap_or_default(),
         to_revision: args.to_revision,
         to_time: to_time.clone(),
         revision: args.preview_revision,
         detach_ended_leases: args.detach_ended_leases,
         dry_run: true,
-        ..UndoRequest::default()
+        ..Undo::default()
     };
     let mut preview = UndoSummary::new(args.show);
-    request.send_all(&endpoints, &mut preview, None).await?;
+    pages::send_all(&mut request, &endpoints, &mut preview, None).await?;
     preview.warn(to_time.as_deref());
     if let (Some(time), Some(revision)) = (&to_time, request.revision) {
         relative::remember(&args, &endpoints, revision, time);
@@ -99,9 +100,7 @@ pub(super) async fn run(args: UndoArgs) -> Result<(), Fatal> {
     }
     request.dry_run = false;
     let mut result = preview.restarted();
-    let sent = request
-        .send_all(&endpoints, &mut result, Some(writes))
-        .await;
+    let sent = pages::send_all(&mut request, &endpoints, &mut result, Some(writes)).await;
     sent.map_err(|error| {
         let (cause, done) = (error.message, result.writes());
         Fatal::failed(format!(

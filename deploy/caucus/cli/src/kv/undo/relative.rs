@@ -6,8 +6,10 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::UndoArgs;
-use super::pages::UndoRequest;
+use caucus_http_types::kv::TimeMarks;
+use caucus_http_types::undo::Undo;
+
+use super::{UndoArgs, pages};
 use crate::clock::unix_ms;
 use crate::endpoints::Endpoints;
 use crate::fatal::Fatal;
@@ -72,26 +74,27 @@ pub(super) fn remember(args: &UndoArgs, endpoints: &Endpoints, revision: u64, ti
 
 /// Returns the first and the last second in which a revision can have been the newest one.
 async fn preview_span(endpoints: &Endpoints, revision: u64) -> Result<(u64, u64), Fatal> {
-    let mut bounds = [unix_ms() / 1000; 2];
-    let fields = [(revision - 1, "since_s"), (revision, "until_s")];
-    for (bound, (after, field)) in bounds.iter_mut().zip(fields) {
+    let now_s = unix_ms() / 1000;
+    let first_after = |after: u64| async move {
         let request = get(format!("/v1/times?after={after}&limit=1"));
-        let page = endpoints.send_for_json(&request).await?;
-        *bound = page["marks"][0][field].as_u64().unwrap_or(*bound);
-    }
-    Ok((bounds[0], bounds[1]))
+        let page = endpoints.send_for::<TimeMarks>(&request).await;
+        page.map(|page| page.marks.into_iter().next())
+    };
+    let since_s = first_after(revision - 1).await?.map(|mark| mark.since_s);
+    let until_s = first_after(revision).await?.map(|mark| mark.until_s);
+    Ok((since_s.unwrap_or(now_s), until_s.unwrap_or(now_s)))
 }
 
 /// Returns the revision of a time.
 async fn resolve(args: &UndoArgs, endpoints: &Endpoints, time: &str) -> Result<u64, Fatal> {
-    let mut request = UndoRequest {
+    let mut request = Undo {
         prefix: args.prefix.clone().unwrap_or_default(),
         to_time: Some(time.to_owned()),
-        limit: 1,
+        limit: Some(1),
         dry_run: true,
-        ..UndoRequest::default()
+        ..Undo::default()
     };
-    let page = request.send(endpoints).await?;
+    let page = pages::send(&mut request, endpoints).await?;
     Ok(page.to_revision)
 }
 

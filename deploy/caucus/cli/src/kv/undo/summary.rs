@@ -2,39 +2,48 @@
 
 use std::collections::BTreeMap;
 
+use caucus_http_types::Key;
+use caucus_http_types::undo::UndoAction::{
+    self, Conflict, Delete, Recreate, Revert, SkipEndedLease, SkipReserved,
+};
+use caucus_http_types::undo::{UndoChange, UndoPage};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::pages::UndoPage;
 use crate::fatal::Fatal;
 use crate::notice;
 
-const WRITES: [&str; 3] = ["recreate", "revert", "delete"];
-const ENDED_LEASE: &str = "skip_ended_lease";
-const RESERVED: &str = "skip_reserved";
-const CONFLICT: &str = "conflict";
+const ACTIONS: [UndoAction; 6] = [
+    Recreate,
+    Revert,
+    Delete,
+    SkipEndedLease,
+    SkipReserved,
+    Conflict,
+];
 
-/// The action for one key.
+/// The action for one key, with the action as the first column.
 #[derive(Debug, Deserialize, Serialize)]
-pub(super) struct KeyChange {
-    action: String,
-    /// The key, and its lease if it has one.
+pub(crate) struct KeyChange {
+    pub(crate) action: UndoAction,
     #[serde(flatten)]
-    fields: BTreeMap<String, serde_json::Value>,
+    pub(crate) key: Key,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lease: Option<String>,
 }
 
 /// A preview or a result. Its size does not depend on the number of keys.
-#[derive(Debug, Default, Serialize)]
-pub(super) struct UndoSummary {
-    applied: bool,
-    to_revision: u64,
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct UndoSummary {
+    pub(crate) applied: bool,
+    pub(crate) to_revision: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    to_time: Option<String>,
-    preview_revision: u64,
+    pub(crate) to_time: Option<String>,
+    pub(crate) preview_revision: u64,
     #[serde(flatten)]
     counts: BTreeMap<String, u64>,
-    changes: Vec<KeyChange>,
+    pub(crate) changes: Vec<KeyChange>,
     #[serde(skip)]
     shown_max: u64,
     #[serde(skip)]
@@ -44,9 +53,8 @@ pub(super) struct UndoSummary {
 impl UndoSummary {
     /// Starts a preview that lists up to `shown_max` keys for each action.
     pub(super) fn new(shown_max: u64) -> UndoSummary {
-        let actions = WRITES.into_iter().chain([ENDED_LEASE, RESERVED, CONFLICT]);
         UndoSummary {
-            counts: actions.map(|action| (action.to_owned(), 0)).collect(),
+            counts: ACTIONS.map(|action| (action.to_string(), 0)).into(),
             shown_max,
             ..UndoSummary::default()
         }
@@ -65,18 +73,28 @@ impl UndoSummary {
         (self.to_revision, self.preview_revision) = (page.to_revision, page.revision);
         self.to_time = page.to_time.or(self.to_time.take());
         self.keep_revisions = page.keep_revisions;
-        for change in page.changes {
-            let count = self.counts.entry(change.action.clone()).or_default();
+        for UndoChange { key, action, lease } in page.changes {
+            let count = self.counts.entry(action.to_string()).or_default();
             *count += 1;
             if *count <= self.shown_max {
-                self.changes.push(change);
+                self.changes.push(KeyChange { action, key, lease });
             }
         }
     }
 
+    fn count(&self, action: &UndoAction) -> u64 {
+        self.counts.get(action.as_str()).copied().unwrap_or(0)
+    }
+
+    /// Returns the actions that apply to any key, each with its number of keys.
+    pub(crate) fn totals(&self) -> Vec<(UndoAction, u64)> {
+        let totals = ACTIONS.map(|action| (action.clone(), self.count(&action)));
+        totals.into_iter().filter(|(_, keys)| *keys > 0).collect()
+    }
+
     /// Returns the number of keys that are written or deleted.
     pub(super) fn writes(&self) -> u64 {
-        WRITES.iter().map(|action| self.counts[*action]).sum()
+        self.count(&Recreate) + self.count(&Revert) + self.count(&Delete)
     }
 
     /// Rejects an undo whose own writes would cause the compaction of the history that it reads.
@@ -92,7 +110,7 @@ impl UndoSummary {
     }
 
     pub(super) fn conflicts(&self) -> u64 {
-        self.counts[CONFLICT]
+        self.count(&Conflict)
     }
 
     /// Explains on standard error what the undo leaves out.
@@ -107,12 +125,12 @@ impl UndoSummary {
         {
             notice!("warning: the last known state before {requested} is that of {time}");
         }
-        if self.counts[ENDED_LEASE] > 0 {
+        if self.count(&SkipEndedLease) > 0 {
             notice!(
                 "note: keys whose lease has ended are skipped; --detach-ended-leases restores them as permanent keys"
             );
         }
-        if self.counts[RESERVED] > 0 {
+        if self.count(&SkipReserved) > 0 {
             notice!("note: keys under /@ belong to recipes and ZooKeeper trees, and are skipped");
         }
     }

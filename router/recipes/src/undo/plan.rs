@@ -8,14 +8,14 @@ use caucus_api::shard::Record;
 use super::compare::ChangedKey;
 
 /// The prefix of the keys of recipes and ZooKeeper trees.
-pub(super) const RESERVED_PREFIX: &str = "/@";
+pub const RESERVED_PREFIX: &str = "/@";
 
 /// The grant revision of each existing lease, by lease ID.
 pub(super) type LiveLeases = BTreeMap<u64, u64>;
 
 /// What happens to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum UndoAction {
+pub enum UndoAction {
     /// The key was deleted, and is written again.
     Recreate,
     /// The key was overwritten, and gets its earlier value.
@@ -31,17 +31,6 @@ pub(super) enum UndoAction {
 }
 
 impl UndoAction {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            UndoAction::Recreate => "recreate",
-            UndoAction::Revert => "revert",
-            UndoAction::Delete => "delete",
-            UndoAction::SkipEndedLease => "skip_ended_lease",
-            UndoAction::SkipReserved => "skip_reserved",
-            UndoAction::Conflict => "conflict",
-        }
-    }
-
     pub(super) fn writes(self) -> bool {
         matches!(
             self,
@@ -52,13 +41,23 @@ impl UndoAction {
 
 /// The planned change of one key.
 #[derive(Debug)]
-pub(super) struct UndoStep {
-    pub(super) key: Bytes,
-    pub(super) action: UndoAction,
+pub struct UndoStep {
+    /// The key.
+    pub key: Bytes,
+    /// The planned action, or its result once the step is executed.
+    pub action: UndoAction,
     /// The record to write, or `None` to delete the key.
     pub(super) target: Option<Record>,
     /// The record that the preview saw.
     pub(super) base: Option<Record>,
+}
+
+impl UndoStep {
+    /// Returns the lease of the record to write, or else that of the record to delete.
+    pub fn lease(&self) -> Option<u64> {
+        let record = self.target.as_ref().or(self.base.as_ref())?;
+        (record.lease != 0).then_some(record.lease)
+    }
 }
 
 /// Plans the steps for keys that are not in their target state. `detach` restores keys without their ended leases.

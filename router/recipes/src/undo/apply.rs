@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use caucus_access::Frontend;
-use caucus_api::shard::{Delete, Put, Write};
-use caucus_api::{OutcomeKind, WriteAction};
+use caucus_api::shard::{Condition, Delete, Put, Revisions, Unit, Write};
+use caucus_api::{ConditionKind, OutcomeKind, WriteAction};
 use caucus_ring::Revision;
-use caucus_router::{Error, LeaseError, Op, OpAnswer, Outcome, Reason};
+use caucus_router::{Error, LeaseError, Op, OpAnswer, Reason};
 use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::compare::ChangedKey;
 use super::plan::{LiveLeases, UndoAction, UndoStep, is_same};
-use crate::{condition, kv};
+use crate::after_write;
 
 /// The maximum number of concurrent requests that cannot be batched.
 const CONCURRENT_MAX: usize = 32;
@@ -51,10 +51,7 @@ pub(super) async fn execute(
 ) -> Result<(), Error> {
     // Other steps may have been applied when one fails.
     let executed = write_all(frontend, steps, deadline).await;
-    executed.map_err(|error| Error {
-        outcome: Outcome::Unknown,
-        ..error
-    })
+    executed.map_err(after_write)
 }
 
 async fn write_all(
@@ -128,7 +125,12 @@ async fn check_conflict(
 }
 
 fn write_of(step: &UndoStep) -> Write {
-    let unchanged = condition::unchanged(step.base.as_ref().map(|base| base.mod_revision));
+    let unchanged = match &step.base {
+        Some(base) => ConditionKind::RevisionIs(Revisions {
+            revisions: vec![base.mod_revision],
+        }),
+        None => ConditionKind::Absent(Unit {}),
+    };
     let action = match &step.target {
         Some(record) => WriteAction::Put(Put {
             value: record.value.clone(),
@@ -138,5 +140,12 @@ fn write_of(step: &UndoStep) -> Write {
         }),
         None => WriteAction::Delete(Delete {}),
     };
-    kv::write_of(step.key.clone(), Some(unchanged), action)
+    Write {
+        key: step.key.clone(),
+        condition: Some(Condition {
+            kind: Some(unchanged),
+        }),
+        action: Some(action),
+        ..Write::default()
+    }
 }

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::shard::{Item, Record};
@@ -11,7 +9,7 @@ use caucus_ring::Revision;
 use caucus_router::{Listing, Page, Reason};
 use tokio::time::Instant;
 
-use crate::problem::{Code, Problem, invalid};
+use super::Error;
 
 /// A key that was written between the two revisions, with its record at each.
 #[derive(Debug, Default)]
@@ -23,35 +21,12 @@ pub(super) struct ChangedKey {
 
 /// The start of a page.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct UndoCursor {
-    start: Bytes,
+pub struct UndoCursor {
+    /// The first key.
+    pub start: Bytes,
     /// Whether the base revision had more keys in the previous page. The denser revision is listed first and bounds the
     /// other listing, which would otherwise scan the rest of the prefix for every page.
-    is_base_denser: bool,
-}
-
-impl UndoCursor {
-    /// Decodes a cursor. `None` denotes the first page.
-    pub(super) fn decode(text: Option<&str>, prefix: &Bytes) -> Result<UndoCursor, Problem> {
-        let bytes = match text {
-            Some(text) => URL_SAFE_NO_PAD.decode(text).unwrap_or_default(),
-            None => [&[0], &prefix[..]].concat(),
-        };
-        match bytes.split_first() {
-            Some((flag @ (0 | 1), start)) if start.starts_with(prefix) => Ok(UndoCursor {
-                start: Bytes::copy_from_slice(start),
-                is_base_denser: *flag == 1,
-            }),
-            Some(_) | None => Err(Problem::new(
-                Code::InvalidCursor,
-                "the cursor must come from a previous page of the same undo",
-            )),
-        }
-    }
-
-    pub(super) fn encode(&self) -> String {
-        URL_SAFE_NO_PAD.encode([&[u8::from(self.is_base_denser)], &self.start[..]].concat())
-    }
+    pub is_base_denser: bool,
 }
 
 /// The comparison of a key range at two revisions.
@@ -72,17 +47,14 @@ impl Comparison {
         frontend: &Frontend,
         cursor: UndoCursor,
         deadline: Instant,
-    ) -> Result<(Vec<ChangedKey>, Option<UndoCursor>), Problem> {
+    ) -> Result<(Vec<ChangedKey>, Option<UndoCursor>), Error> {
         if self.target > self.base {
             frontend.check_granted(self.target, deadline).await?;
-            return Err(invalid(
-                "the revision to return to is above the revision of the preview",
-            ));
+            return Err(Error::TargetAboveBase);
         }
         let restored = frontend.restored_at(deadline).await?;
         if self.target.0 < restored {
-            let why = format!("a full restore has compacted the history below revision {restored}");
-            return Err(Problem::new(Code::Compacted, why));
+            return Err(Error::Restored(restored));
         }
         let UndoCursor {
             start,
@@ -124,7 +96,7 @@ impl Comparison {
         end: &Bytes,
         revision: Revision,
         deadline: Instant,
-    ) -> Result<Page, Problem> {
+    ) -> Result<Page, Error> {
         let listing = Listing {
             start: start.clone(),
             end: end.clone(),
@@ -135,14 +107,10 @@ impl Comparison {
         };
         let page = frontend.list(&listing, Revision(0), deadline).await;
         page.map_err(|error| match error.reason {
-            Reason::Compacted { revision } => {
-                let target = self.target.0;
-                let why = format!(
-                    "the history below revision {revision} is compacted; restore the keys from a backup with \
-                     `caucus restore DESTINATION --to-revision {target} --prefix PREFIX --to-prefix NEW_PREFIX`"
-                );
-                Problem::new(Code::Compacted, why)
-            }
+            Reason::Compacted { revision } => Error::Compacted {
+                revision,
+                target: self.target.0,
+            },
             _ => error.into(),
         })
     }
@@ -163,23 +131,4 @@ fn differences(target: Vec<Item>, base: Vec<Item>) -> Vec<ChangedKey> {
     written
         .map(|(key, (target, base))| ChangedKey { key, target, base })
         .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_cursor_is_valid_only_for_its_prefix() {
-        let cursor = UndoCursor {
-            start: Bytes::from_static(b"/a/\xff"),
-            is_base_denser: true,
-        };
-        let text = cursor.encode();
-        assert_eq!(UndoCursor::decode(Some(&text), &"/a/".into()), Ok(cursor));
-        for text in [&text, "", "!", "Ai9iLw"] {
-            let error = UndoCursor::decode(Some(text), &"/b/".into()).unwrap_err();
-            assert_eq!(error.code(), Code::InvalidCursor);
-        }
-    }
 }

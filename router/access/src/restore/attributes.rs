@@ -5,13 +5,13 @@ use caucus_api::shard::{Item, Record, ZnodeAcl};
 use caucus_api::{limits, znode};
 use prost::Message;
 
-use crate::problem::{Code, Problem};
+use super::RestoreError;
 
 /// The maximum size of a record with its largest value, for a caller without the `admin` privilege.
 const UNPRIVILEGED_RECORD_BYTES_MAX: usize = (12 << 20) - 2 * limits::KEY_BYTES_MAX;
 
 /// Rejects a record whose attributes exceed the caller's limit. An administrator can restore every record of a backup.
-pub(super) fn check(item: &Item, is_admin: bool) -> Result<(), Problem> {
+pub(super) fn check(item: &Item, is_admin: bool) -> Result<(), RestoreError> {
     // A journal can be as large as a znode's data, but a restore never stores it.
     let is_discarded = |record: &Record| znode::is_journal(&item.key) && znode::is_part(record);
     let Some(record) = item.record.as_ref().filter(|it| !is_discarded(it)) else {
@@ -38,7 +38,7 @@ pub(super) fn check(item: &Item, is_admin: bool) -> Result<(), Problem> {
     }
     let why =
         format!("a record has {bytes} bytes of content type and ACLs; the limit{scope} is {limit}");
-    Err(Problem::new(Code::ValueTooLarge, why))
+    Err(RestoreError::TooLarge(why))
 }
 
 /// Returns the size of the attributes that only a restore can store. Later writes therefore keep a record within the limit.

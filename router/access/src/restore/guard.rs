@@ -1,24 +1,25 @@
 //! The conditional writes of a restore, and their results (`deploy/caucus/PROTOCOLS.md`).
 
-use caucus_access::Frontend;
 use caucus_api::backup::{ANY_REVISION, Kind};
 use caucus_api::range::RESPONSES;
-use caucus_api::shard::{Condition, Outcome, Write};
-use caucus_api::{OutcomeKind, WriteAction};
+use caucus_api::shard::{Condition, Outcome, Revisions, Unit, Write};
+use caucus_api::{ConditionKind, OutcomeKind, WriteAction};
 use caucus_ring::Revision;
 use caucus_router::{Op, OpAnswer};
 use tokio::time::Instant;
 
-use crate::condition::unchanged;
-use crate::problem::{Code, Problem};
+use super::RestoreError;
+use crate::Frontend;
 
 /// An entry of a request, and the revision of its key: the expected one before the write, and the new one after it.
 #[derive(Clone, Copy)]
-pub(super) struct EntryGuard {
-    pub(super) index: usize,
-    pub(super) revision: u64,
+pub struct EntryGuard {
+    /// The position of the entry in its request.
+    pub index: usize,
+    /// The revision of the key, or 0 if the key does not exist.
+    pub revision: u64,
     /// Whether the key already had the entry's contents, from a lost attempt or from another client.
-    pub(super) existed: bool,
+    pub existed: bool,
 }
 
 impl EntryGuard {
@@ -36,8 +37,7 @@ impl EntryGuard {
     }
 
     pub(super) fn condition(self) -> Option<Condition> {
-        let revision = (self.revision != 0).then_some(self.revision);
-        (self.revision != ANY_REVISION).then(|| unchanged(revision))
+        (self.revision != ANY_REVISION).then(|| at_revision(self.revision))
     }
 
     pub(super) fn at(self, revision: u64) -> EntryGuard {
@@ -45,14 +45,25 @@ impl EntryGuard {
     }
 }
 
-pub(super) fn conflict(key: &[u8]) -> Problem {
-    let key = String::from_utf8_lossy(key);
-    let why = format!("another client has written `{key}` during the restore");
-    Problem::new(Code::Exists, why)
+/// Returns the condition that a key is at a revision; 0 requires an absent key.
+fn at_revision(revision: u64) -> Condition {
+    let kind = match revision {
+        0 => ConditionKind::Absent(Unit {}),
+        _ => ConditionKind::RevisionIs(Revisions {
+            revisions: vec![revision],
+        }),
+    };
+    Condition { kind: Some(kind) }
 }
 
-pub(super) fn raced() -> Problem {
-    Problem::new(Code::Unavailable, "a restored key has just changed")
+pub(super) fn conflict(key: &[u8]) -> RestoreError {
+    let key = String::from_utf8_lossy(key);
+    let why = format!("another client has written `{key}` during the restore");
+    RestoreError::Occupied(why)
+}
+
+pub(super) fn raced() -> RestoreError {
+    RestoreError::Unavailable("a restored key has just changed")
 }
 
 /// Writes the keys, and adds the applied entries to `applied`.
@@ -61,14 +72,14 @@ pub(super) async fn write_keys(
     writes: Vec<(EntryGuard, Write)>,
     applied: &mut Vec<EntryGuard>,
     deadline: Instant,
-) -> Result<(), Problem> {
+) -> Result<(), RestoreError> {
     // The key's group must learn of a lease first, so such a write cannot be batched.
     let (leased, plain): (Vec<_>, Vec<_>) = writes.into_iter().partition(
         |(_, write)| matches!(&write.action, Some(WriteAction::Put(put)) if put.lease != 0),
     );
     let ops = Vec::from_iter(plain.iter().map(|(_, write)| Op::Write(write.clone())));
     let answers = frontend.batch(ops, deadline).await;
-    let mut failure: Option<Problem> = None;
+    let mut failure: Option<RestoreError> = None;
     for (entry, answer) in plain.into_iter().zip(answers) {
         let result = match answer {
             Ok(OpAnswer::Written(done)) => resolve(frontend, entry, done.outcome, deadline).await,
@@ -78,10 +89,14 @@ pub(super) async fn write_keys(
         match result {
             Ok(guard) => applied.push(guard),
             // No other failure may hide a write with an unknown outcome.
-            Err(next) if next.outcome == Some(caucus_router::Outcome::Unknown) => {
-                failure = Some(next)
+            Err(RestoreError::Store(next)) if next.outcome == caucus_router::Outcome::Unknown => {
+                failure = Some(next.into())
             }
-            Err(next) => failure = failure.filter(|it| it.code != Code::Exists).or(Some(next)),
+            Err(next) => {
+                failure = failure
+                    .filter(|it| !matches!(it, RestoreError::Occupied(_)))
+                    .or(Some(next))
+            }
         }
     }
     if let Some(problem) = failure {
@@ -101,13 +116,13 @@ async fn resolve(
     (mut guard, mut write): (EntryGuard, Write),
     mut outcome: Outcome,
     deadline: Instant,
-) -> Result<EntryGuard, Problem> {
+) -> Result<EntryGuard, RestoreError> {
     // After a delete, the restore's own version is gone, whatever the condition has found.
     let Some(WriteAction::Put(put)) = &write.action else {
         return Ok(guard.at(0));
     };
     if outcome.kind() == OutcomeKind::ConditionFailed && outcome.found_revision == 0 {
-        write.condition = Some(unchanged(None));
+        write.condition = Some(at_revision(0));
         outcome = frontend.write(write.clone(), None, deadline).await?.outcome;
     }
     if outcome.kind() != OutcomeKind::ConditionFailed {

@@ -1,60 +1,79 @@
 //! Chooses the split points that spread a directory evenly over all groups, by key count.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use caucus_access::Frontend;
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::range::prefix_end;
 use caucus_ring::{
     ClusterMap, FormatLevel, Revision, Rules, SPLIT_KEY_BYTES_MAX, SPLIT_RANGES_MAX, check_split,
 };
-use caucus_router::{Error, Listing, ReadAhead};
+use caucus_router::{Error, Listing, ReadAhead, Reason};
 use tokio::time::Instant;
 
-use super::seen::no_map;
-use crate::problem::{Code, Problem, invalid};
+use crate::Frontend;
 
-/// Returns up to one split point for each group after the first. The caller must have checked the `rebalance` privilege,
-/// because the scan needs no read permission on the keys.
-pub(super) async fn choose(
-    frontend: &Frontend,
-    prefix: &Bytes,
-    deadline: Instant,
-) -> Result<Vec<Bytes>, Problem> {
-    let mut map = frontend.map().ok_or_else(no_map)?;
-    // A new cluster is ready before all of its groups have started. The scan keeps half of the time.
-    let wait_end = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-    while has_starting_owner(&map)
-        && let Some(newer) = frontend.map_after(map.epoch(), wait_end).await
-    {
-        map = newer;
-    }
-    let ranges = range_count(&map, prefix)?;
-    let system = frontend.as_system();
-    let points = match scan(&system, map.rules(), prefix, ranges, deadline).await {
-        Ok(points) => points,
-        Err(error) if Instant::now() >= deadline => {
-            let why = format!(
-                "the scan of the directory did not finish ({error}); raise the timeout, or name the split \
-                 points with `--at`"
-            );
-            return Err(Problem::new(Code::Deadline, why));
+/// The reason that a directory has no split points.
+#[derive(Debug, thiserror::Error)]
+pub enum SplitPointsError {
+    /// The cluster's format level has no splits.
+    #[error("a split requires format level 9; see `caucus cluster upgrade`")]
+    Unsupported,
+    /// The prefix is not a directory that can be split.
+    #[error("{0}")]
+    InvalidDirectory(String),
+    /// Fewer than two groups can take a range.
+    #[error("a split needs a second group: run `caucus group add`")]
+    TooFewGroups,
+    /// The directory with this prefix has no usable point.
+    #[error(
+        "the directory `{}` has too few keys that differ in their first {SPLIT_KEY_BYTES_MAX} bytes; name the \
+         split points with `--at`",
+        .0.escape_ascii()
+    )]
+    TooFewKeys(Bytes),
+    /// The deadline passed during the scan.
+    #[error(
+        "the scan of the directory did not finish ({0}); raise the timeout, or name the split points with `--at`"
+    )]
+    Deadline(Error),
+    /// The scan's pin is broken. A retry reads at a newer revision.
+    #[error("the revision was compacted during the scan of the directory")]
+    Compacted,
+    /// The scan failed for another reason.
+    #[error(transparent)]
+    Failed(Error),
+}
+
+impl Frontend {
+    /// Scans a directory, and returns up to one split point for each group after the first. `map` is the current map.
+    ///
+    /// # Errors
+    ///
+    /// The directory cannot be split, or the scan fails.
+    pub async fn choose_split_points(
+        &self,
+        mut map: Arc<ClusterMap>,
+        prefix: &Bytes,
+        deadline: Instant,
+    ) -> Result<Vec<Bytes>, SplitPointsError> {
+        // A new cluster is ready before all of its groups have started. The scan keeps half of the time.
+        let wait_end = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+        while has_starting_owner(&map)
+            && let Some(newer) = self.map_after(map.epoch(), wait_end).await
+        {
+            map = newer;
         }
-        // The scan's pin is broken, and a retry reads at a newer revision.
-        Err(error) => match Problem::from(error) {
-            problem if problem.code == Code::Compacted => {
-                let why = "the revision was compacted during the scan of the directory";
-                return Err(Problem::new(Code::Busy, why));
+        let ranges = range_count(&map, prefix)?;
+        match scan(self, map.rules(), prefix, ranges, deadline).await {
+            Ok(points) if points.is_empty() => Err(SplitPointsError::TooFewKeys(prefix.clone())),
+            Ok(points) => Ok(points),
+            Err(error) if Instant::now() >= deadline => Err(SplitPointsError::Deadline(error)),
+            Err(error) if matches!(error.reason, Reason::Compacted { .. }) => {
+                Err(SplitPointsError::Compacted)
             }
-            problem => return Err(problem),
-        },
-    };
-    match points.is_empty() {
-        true => Err(invalid(format!(
-            "the directory `{}` has too few keys that differ in their first {SPLIT_KEY_BYTES_MAX} bytes; name the \
-             split points with `--at`",
-            prefix.escape_ascii()
-        ))),
-        false => Ok(points),
+            Err(error) => Err(SplitPointsError::Failed(error)),
+        }
     }
 }
 
@@ -65,20 +84,17 @@ fn has_starting_owner(map: &ClusterMap) -> bool {
 }
 
 /// Checks that the directory can be split, and returns the number of ranges that it should get.
-fn range_count(map: &ClusterMap, prefix: &[u8]) -> Result<u64, Problem> {
+fn range_count(map: &ClusterMap, prefix: &[u8]) -> Result<u64, SplitPointsError> {
     if !map.pending().supports(FormatLevel::Splits) {
-        let why = "a split requires format level 9; see `caucus cluster upgrade`";
-        return Err(Problem::new(Code::MixedVersions, why));
+        return Err(SplitPointsError::Unsupported);
     }
-    check_split(map.rules(), prefix, &[]).map_err(|error| invalid(error.to_string()))?;
+    check_split(map.rules(), prefix, &[])
+        .map_err(|error| SplitPointsError::InvalidDirectory(error.to_string()))?;
     let emptying = &map.pending().emptying;
     let groups = map.groups().iter();
     let groups = groups.filter(|group| group.state.can_serve() && !emptying.contains(&group.id));
     match groups.count() {
-        0 | 1 => {
-            let why = "a split needs a second group: run `caucus group add`";
-            Err(Problem::new(Code::BadTarget, why))
-        }
+        0 | 1 => Err(SplitPointsError::TooFewGroups),
         groups => Ok(groups.min(SPLIT_RANGES_MAX) as u64),
     }
 }

@@ -4,8 +4,6 @@
 //! import keep the zxids of znodes. The cluster's revision is above them, so later changes have higher zxids.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
-use caucus_accounts::ClusterPrivilege;
 use caucus_api::backup::{ANY_REVISION, Kind};
 use caucus_api::limits::TXN_OPERATIONS_MAX;
 use caucus_api::shard::{Item, Record, ZnodeStep, Znodes};
@@ -16,10 +14,9 @@ use caucus_ring::{FormatLevel, Revision};
 use caucus_router::{Op, OpAnswer};
 use tokio::time::Instant;
 
+use super::error::{RestoreError, loaded_map};
 use super::guard::{EntryGuard, conflict, raced};
-use crate::call::require;
-use crate::operator::no_map;
-use crate::problem::{Code, Problem};
+use crate::Frontend;
 
 /// The maximum bytes per import transaction, not counting its first record.
 const IMPORT_BYTES_MAX: usize = 512 << 10;
@@ -27,30 +24,11 @@ const IMPORT_BYTES_MAX: usize = 512 << 10;
 const READS_MAX: usize = 32;
 
 /// The znode records to restore.
-pub(super) struct Restored {
+pub(super) struct RestoredTrees {
     /// The steps, each with the root of its tree. Only imports have a guard.
     steps: Vec<(Bytes, ZnodeStep, Option<EntryGuard>)>,
     /// The granted revision up to which records keep their zxids; `None` gives all records new zxids.
     zxids_up_to: Option<Revision>,
-}
-
-/// Advances the cluster's revision to at least `up_to`, and returns the last granted revision.
-pub(super) async fn grant_zxids(
-    frontend: &Frontend,
-    up_to: Revision,
-    deadline: Instant,
-) -> Result<Revision, Problem> {
-    // A node that has no map yet must not report a low format level.
-    frontend.map().ok_or_else(no_map)?;
-    if !frontend.supports(FormatLevel::Zxids) {
-        let why = "preserving zxids requires format level 10; see `caucus cluster upgrade`";
-        return Err(Problem::new(Code::MixedVersions, why));
-    }
-    require(frontend, ClusterPrivilege::Admin, deadline).await?;
-    match frontend.granted(deadline).await? {
-        granted if granted >= up_to => Ok(granted),
-        _ => Ok(frontend.skip_to(up_to, deadline).await?),
-    }
 }
 
 fn highest_zxid(record: &Record) -> Revision {
@@ -59,9 +37,9 @@ fn highest_zxid(record: &Record) -> Revision {
     Revision(record.create_revision.max(mzxid.max(pzxid).unwrap_or(0)))
 }
 
-impl Restored {
-    pub(super) fn new(zxids_up_to: Option<Revision>) -> Restored {
-        Restored {
+impl RestoredTrees {
+    pub(super) fn new(zxids_up_to: Option<Revision>) -> RestoredTrees {
+        RestoredTrees {
             steps: Vec::new(),
             zxids_up_to,
         }
@@ -121,13 +99,13 @@ impl Restored {
         frontend: &Frontend,
         applied: &mut Vec<EntryGuard>,
         deadline: Instant,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), RestoreError> {
         if self.steps.is_empty() {
             return Ok(());
         }
-        let map = frontend.map().ok_or_else(no_map)?;
+        let map = loaded_map(frontend)?;
         if !map.pending().supports(FormatLevel::ZooKeeper) {
-            return Err(Problem::new(Code::MixedVersions, TOO_OLD));
+            return Err(RestoreError::MixedVersions(TOO_OLD));
         }
         let mut units: Vec<ImportUnit> = Vec::new();
         let mut bytes = 0;
@@ -174,7 +152,7 @@ impl ImportUnit {
         frontend: &Frontend,
         applied: &mut Vec<EntryGuard>,
         deadline: Instant,
-    ) -> Result<bool, Problem> {
+    ) -> Result<bool, RestoreError> {
         let mut txn = TxnBuilder::new();
         for (step, guard) in &self.steps {
             if let Some(guard) = guard.filter(|it| it.revision != ANY_REVISION) {
@@ -192,10 +170,10 @@ impl ImportUnit {
         if let Some(refused) = done.refused_znodes() {
             if refused.refusal() == caucus_api::ZnodeRefusal::NoRight {
                 let why = "a znode's ACL forbids the restore: use an empty tree, or the `admin` privilege";
-                return Err(Problem::new(Code::PermissionDenied, why));
+                return Err(RestoreError::Forbidden(why));
             }
             let why = "cannot restore part of a ZooKeeper tree without its parent znodes";
-            return Err(Problem::new(Code::Impossible, why));
+            return Err(RestoreError::Impossible(why));
         }
         if done.held {
             let guards = self.steps.iter().filter_map(|(_, guard)| *guard);
@@ -210,7 +188,7 @@ impl ImportUnit {
         frontend: &Frontend,
         applied: &mut Vec<EntryGuard>,
         deadline: Instant,
-    ) -> Result<(), Problem> {
+    ) -> Result<(), RestoreError> {
         let (mut guarded, mut ended) = (Vec::new(), Vec::new());
         for (step, guard) in &mut self.steps {
             if let Some(guard) = guard.as_mut().filter(|it| it.revision != ANY_REVISION) {
@@ -263,7 +241,7 @@ fn check_size(
     step: &ZnodeStep,
     bytes: usize,
     map: &caucus_ring::ClusterMap,
-) -> Result<(), Problem> {
+) -> Result<(), RestoreError> {
     let is_upgraded = map.pending().supports(FormatLevel::Zxids);
     let limit = znode::data_bytes_max(is_upgraded);
     if bytes <= limit {
@@ -275,5 +253,5 @@ fn check_size(
         false => " below format level 10; see `caucus cluster upgrade`",
     };
     let why = format!("the znode `/{path}` has {bytes} bytes, and the limit is {limit}{remedy}");
-    Err(Problem::new(Code::ValueTooLarge, why))
+    Err(RestoreError::TooLarge(why))
 }

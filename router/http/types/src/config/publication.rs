@@ -1,0 +1,63 @@
+//! Publications of configuration.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::{Text, given, or_default};
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Publication<'a> {
+    #[serde(default, deserialize_with = "or_default")]
+    pub author: String,
+    #[serde(default, deserialize_with = "or_default")]
+    pub comment: String,
+    #[serde(borrow, default, deserialize_with = "or_default")]
+    pub set: Vec<PublicationSet<'a>>,
+    #[serde(default, deserialize_with = "or_default")]
+    pub delete: Vec<PublicationDelete>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PublicationSet<'a> {
+    pub path: String,
+    #[serde(borrow, default, deserialize_with = "given")]
+    pub value: Option<&'a RawValue>,
+    #[serde(borrow)]
+    pub value64: Option<Text<'a>>,
+    #[serde(borrow)]
+    pub content_type: Option<Text<'a>>,
+    pub if_version: Option<u64>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PublicationDelete {
+    pub path: String,
+    pub if_version: Option<u64>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct PublicationResult {
+    pub published: Vec<PublishedVersion>,
+    pub revision: u64,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct PublishedVersion {
+    pub path: String,
+    pub version: u64,
+}
+
+/// The publication of one path.
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ConfigPublished {
+    pub path: String,
+    pub version: u64,
+    pub revision: u64,
+}
