@@ -9,6 +9,7 @@ use crate::locks::Holder;
 #[serde(deny_unknown_fields)]
 pub struct BarrierWait {
     /// The maximum wait in seconds. Defaults to one hour.
+    #[serde(default)]
     pub wait: Option<f64>,
 }
 
@@ -18,7 +19,9 @@ pub struct BarrierEnter {
     /// The number of parties that must enter before the barrier opens.
     pub parties: usize,
     /// The TTL of the party's lease in seconds.
+    #[serde(default)]
     pub ttl: Option<i64>,
+    #[serde(default)]
     pub wait: Option<f64>,
 }
 
@@ -27,6 +30,7 @@ pub struct BarrierEnter {
 pub struct BarrierLeave {
     pub key: String,
     pub token: u64,
+    #[serde(default)]
     pub wait: Option<f64>,
 }
 

@@ -13,6 +13,7 @@ pub struct CounterSet {
 #[serde(deny_unknown_fields)]
 pub struct CounterAdd {
     /// The amount to add. Defaults to 1.
+    #[serde(default)]
     pub by: Option<i64>,
 }
 
@@ -20,6 +21,7 @@ pub struct CounterAdd {
 #[serde(deny_unknown_fields)]
 pub struct CounterNext {
     /// The number of sequence numbers to allocate. Defaults to 1.
+    #[serde(default)]
     pub count: Option<i64>,
 }
 

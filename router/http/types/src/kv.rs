@@ -70,7 +70,7 @@ pub struct KeyDeleteBody {
 #[serde(deny_unknown_fields)]
 pub struct IncrementBody {
     /// The amount to add. Defaults to 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<i64>,
 }
 

@@ -14,7 +14,7 @@ pub struct LeaseGrant {
     #[schemars(range(min = 1))]
     pub ttl: i64,
     /// An optional client-chosen ID of 1 to 16 hexadecimal digits.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<String>,
 }
 

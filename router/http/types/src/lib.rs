@@ -5,6 +5,7 @@
 //! - A client must read the responses of older and newer servers. A response therefore has `#[serde(default)]`, accepts
 //!   unknown fields, and declares its enumerations with `words!`.
 //! - An older server rejects unknown fields, so a request omits the fields that are not set.
+//! - PHP and Lua encode an empty object as `[]`, which serde accepts only if every field has `default`, even an `Option`.
 //! - The order of a response's fields is the order of the columns in piped output, and must not change.
 //! - serde buffers flattened fields and the content of untagged or internally tagged enums, which a [`Json`] does not survive.
 //!   A client must not deserialize a `Json` in such a place.
@@ -47,3 +48,20 @@ pub mod watch;
 
 pub use bytes::Key;
 pub use scalars::{Json, Text, Thousandths, given, is_default, or_default};
+
+#[cfg(test)]
+mod tests {
+    use serde_json::from_str;
+
+    use super::{barriers, counters, kv, services, topics};
+
+    #[test]
+    fn an_empty_array_counts_as_an_empty_object() {
+        from_str::<barriers::BarrierWait>("[]").unwrap();
+        from_str::<counters::CounterAdd>("[]").unwrap();
+        from_str::<counters::CounterNext>("[]").unwrap();
+        from_str::<kv::IncrementBody>("[]").unwrap();
+        from_str::<services::ServiceHeartbeat>("[]").unwrap();
+        from_str::<topics::TopicSet>(r#"{"retention": []}"#).unwrap();
+    }
+}

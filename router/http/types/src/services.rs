@@ -23,15 +23,15 @@ pub struct ServiceRegister {
     #[serde(default, skip_serializing_if = "Json::is_absent")]
     pub metadata: Json,
     /// The seconds without a heartbeat until the instance is critical. Defaults to 30; not allowed with `check`.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<i64>,
     /// The seconds that the instance may stay critical before it is removed.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub critical_after: Option<u64>,
     /// An active health check, which the nodes run.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<ServiceCheck>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<ServiceStatus>,
 }
 
@@ -39,21 +39,21 @@ pub struct ServiceRegister {
 #[serde(deny_unknown_fields)]
 pub struct ServiceCheck {
     /// The path of an HTTP check. A status of 200 to 299 passes, and 429 is a warning.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
     /// The port of a TCP check, as an alternative to `http`.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tcp: Option<u16>,
     /// The check interval in seconds.
     pub interval: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ServiceHeartbeat {
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<ServiceStatus>,
     #[serde(
         default,

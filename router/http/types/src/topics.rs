@@ -21,13 +21,13 @@ pub struct TopicSet {
 #[serde(deny_unknown_fields)]
 pub struct Retention {
     /// The maximum number of messages.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub messages_max: Option<u64>,
     /// The maximum stored size in bytes.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_max: Option<u64>,
     /// The maximum age of a message in seconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub age_seconds_max: Option<u64>,
 }
 
@@ -197,10 +197,10 @@ pub struct ConsumerFetch {
     /// The name of the fetching member.
     pub member: String,
     /// The maximum number of messages. Defaults to 1.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count: Option<usize>,
     /// The visibility timeout: the seconds until unacknowledged messages are redelivered. Defaults to 30.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub visible: Option<f64>,
     /// The maximum wait for messages, in seconds. Defaults to 0.
     #[serde(default, deserialize_with = "or_default")]

@@ -25,10 +25,11 @@ pub struct PublicationSet<'a> {
     pub path: String,
     #[serde(borrow, default, deserialize_with = "given")]
     pub value: Option<&'a RawValue>,
-    #[serde(borrow)]
+    #[serde(borrow, default)]
     pub value64: Option<Text<'a>>,
-    #[serde(borrow)]
+    #[serde(borrow, default)]
     pub content_type: Option<Text<'a>>,
+    #[serde(default)]
     pub if_version: Option<u64>,
 }
 
@@ -36,6 +37,7 @@ pub struct PublicationSet<'a> {
 #[serde(deny_unknown_fields)]
 pub struct PublicationDelete {
     pub path: String,
+    #[serde(default)]
     pub if_version: Option<u64>,
 }
 
