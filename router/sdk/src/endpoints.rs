@@ -471,7 +471,10 @@ impl Endpoints {
     pub fn read<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {
         let body = if body.is_empty() { b"null" } else { body };
         serde_json::from_slice(body).map_err(|error| {
-            let reason = format!("the response is not valid JSON: {error}");
+            let reason = match error.is_data() {
+                true => format!("the response has an unexpected format: {error}"),
+                false => format!("the response is not valid JSON: {error}"),
+            };
             self.no_answer(self.in_use(), reason, false)
         })
     }

@@ -115,11 +115,13 @@ pub struct FollowStatus {
 }
 
 // The counts have no default, so that the response of another server cannot pass for a comparison without differences.
+// A client that passes the differences on verbatim chooses another `D`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub struct ComparedPart {
+#[schemars(rename = "ComparedPart")]
+pub struct ComparedPart<D = FollowDifference> {
     pub cursor: Option<String>,
     /// The first keys that differ.
-    pub differences: Vec<FollowDifference>,
+    pub differences: Vec<D>,
     /// The number of keys that differ.
     pub different: u64,
     /// The number of the source's keys in this part.

@@ -37,8 +37,10 @@ pub struct Undo {
 }
 
 // The revisions have no default, because a client sends them back with the request that writes.
+// A client that passes unknown fields of the changes on chooses another `C`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub struct UndoPage {
+#[schemars(rename = "UndoPage")]
+pub struct UndoPage<C = UndoChange> {
     pub to_revision: u64,
     /// With `to_time`, the second whose final state `to_revision` has.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -48,8 +50,7 @@ pub struct UndoPage {
     /// The number of revisions that the cluster retains, if it compacts by count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keep_revisions: Option<u64>,
-    #[serde(default)]
-    pub changes: Vec<UndoChange>,
+    pub changes: Vec<C>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use caucus_http_types::follow::{ComparedPart, FollowDifference};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
@@ -15,10 +16,10 @@ const PART_WAIT: Duration = Duration::from_secs(120);
 /// The maximum number of differences that the result lists.
 const LISTED_MAX: usize = 100;
 
-/// The output: the sum of all parts.
+/// The output: the sum of all parts. The command uses `Value` for `D`, which keeps unknown fields.
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Comparison {
-    pub(crate) differences: Vec<FollowDifference>,
+pub(crate) struct Comparison<D = FollowDifference> {
+    pub(crate) differences: Vec<D>,
     pub(crate) different: u64,
     pub(crate) keys: u64,
     pub(crate) revision: u64,
@@ -29,11 +30,11 @@ pub(super) async fn run(target: &ClientArgs) -> Result<(), Fatal> {
     let endpoints = target.cluster.connect()?;
     let bar = progress::start("{spinner} comparing, {human_pos} keys, {elapsed}", None);
     let (mut revision, mut cursor): (Option<u64>, Option<String>) = (None, None);
-    let mut total = Comparison::default();
+    let mut total = Comparison::<Value>::default();
     loop {
         let query = Query("/v1/follow/verify".to_owned()).with("revision", revision);
         let request = get(query.with("cursor", cursor).0).wait(PART_WAIT);
-        let part: ComparedPart = endpoints.send_for(&request).await?;
+        let part: ComparedPart<Value> = endpoints.send_for(&request).await?;
         total.keys += part.keys;
         total.different += part.different;
         total.differences.extend(part.differences);

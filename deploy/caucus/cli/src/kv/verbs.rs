@@ -273,13 +273,10 @@ async fn update(
     let response = client.once_for_text(request.with_key_fallback()).await?;
     let (endpoints, json) = (client.endpoints(), response.get().as_bytes());
     if txn.is_some() {
-        let done: TxnDone = endpoints.read(json)?;
-        let record = done.results.into_iter().find_map(|result| result.changed);
         let forgotten =
             "results_forgotten: the write committed, but its result is no longer available";
-        return target
-            .output
-            .print(&record.ok_or_else(|| Fatal::failed(forgotten))?);
+        let record = changed_record(&response).ok_or_else(|| Fatal::failed(forgotten))?;
+        return target.output.print(&record);
     }
     match endpoints.read::<Record>(json)?.key.key {
         Some(written) if written != key => Err(Fatal::failed(format!(
@@ -287,6 +284,12 @@ async fn update(
         ))),
         Some(_) | None => target.output.print(&response),
     }
+}
+
+/// Returns the verbatim record that the only operation of a transaction has changed.
+fn changed_record(response: &RawValue) -> Option<&RawValue> {
+    let results = json::items(json::field(&json::fields(response), "results")?);
+    json::field(&json::fields(results.first()?), "changed")
 }
 
 /// Options of `caucus kv list`.

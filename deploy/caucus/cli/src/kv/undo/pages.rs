@@ -5,7 +5,7 @@ use std::time::Duration;
 use caucus_http_types::undo::{Undo, UndoPage};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::summary::UndoSummary;
+use super::summary::{KeyChange, UndoSummary};
 use crate::endpoints::Endpoints;
 use crate::fatal::Fatal;
 use crate::request::{body, post};
@@ -44,7 +44,10 @@ pub(super) async fn send_all(
 }
 
 /// Sends one page. Each retry halves the page, so that it eventually fits a rate limit or the request timeout.
-pub(super) async fn send(request: &mut Undo, endpoints: &Endpoints) -> Result<UndoPage, Fatal> {
+pub(super) async fn send(
+    request: &mut Undo,
+    endpoints: &Endpoints,
+) -> Result<UndoPage<KeyChange>, Fatal> {
     let mut is_retry = false;
     let build = || {
         if std::mem::replace(&mut is_retry, true) {

@@ -6,7 +6,7 @@ use caucus_http_types::Key;
 use caucus_http_types::undo::UndoAction::{
     self, Conflict, Delete, Recreate, Revert, SkipEndedLease, SkipReserved,
 };
-use caucus_http_types::undo::{UndoChange, UndoPage};
+use caucus_http_types::undo::UndoPage;
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -31,6 +31,9 @@ pub(crate) struct KeyChange {
     pub(crate) key: Key,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lease: Option<String>,
+    /// The fields that only a newer server knows.
+    #[serde(flatten)]
+    unknown: BTreeMap<String, serde_json::Value>,
 }
 
 /// A preview or a result. Its size does not depend on the number of keys.
@@ -69,15 +72,15 @@ impl UndoSummary {
         }
     }
 
-    pub(super) fn add(&mut self, page: UndoPage) {
+    pub(super) fn add(&mut self, page: UndoPage<KeyChange>) {
         (self.to_revision, self.preview_revision) = (page.to_revision, page.revision);
         self.to_time = page.to_time.or(self.to_time.take());
         self.keep_revisions = page.keep_revisions;
-        for UndoChange { key, action, lease } in page.changes {
-            let count = self.counts.entry(action.to_string()).or_default();
+        for change in page.changes {
+            let count = self.counts.entry(change.action.to_string()).or_default();
             *count += 1;
             if *count <= self.shown_max {
-                self.changes.push(KeyChange { action, key, lease });
+                self.changes.push(change);
             }
         }
     }
@@ -133,5 +136,28 @@ impl UndoSummary {
         if self.count(&SkipReserved) > 0 {
             notice!("note: keys under /@ belong to recipes and ZooKeeper trees, and are skipped");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_http_types::undo::UndoChange;
+
+    use super::*;
+
+    #[test]
+    fn a_change_keeps_its_known_and_unknown_fields() {
+        let sent = UndoChange {
+            key: Key::of(b"/a"),
+            action: Revert,
+            lease: Some("7".to_owned()),
+        };
+        let mut json = serde_json::to_value(sent).unwrap();
+        json["extra"] = 1.into();
+        let change: KeyChange = serde_json::from_value(json).unwrap();
+        assert_eq!(
+            serde_json::to_string(&change).unwrap(),
+            r#"{"action":"revert","key":"/a","lease":"7","extra":1}"#
+        );
     }
 }
