@@ -14,17 +14,20 @@ class Retries:
     def __init__(self, cluster: MixedCluster) -> None:
         self.cluster = cluster
         self.originals: list[tuple[str, str, str, tuple[int, str]]] = []
+        self.levels: dict[str, int] = {}
 
     def send(self, node: int, name: str, method: str, target: str) -> tuple[int, str]:
         body = None if method == "DELETE" else json.dumps({"metadata": 1})
         return self.cluster.ask(node, method, target, body, {"idempotency-key": name})
 
     def write(self, node: int, name: str, level: int) -> None:
+        self.levels[name] = level
         joined = {member: self.cluster.call(node, "POST", f"/v1/members/{name}", {"id": member, "ttl": 3600})["joined"]
                   for member in "ab"}
         writes = [("PUT", f"/v1/config/{name}/a?timeout=9&comment=x+y&author=%61"),
                   ("POST", f"/v1/topics/{name}/message?key=%6b"),
                   ("PUT", f"/v1/members/{name}/a?joined={joined['a']}"),
+                  ("PUT", f"/v1/members/{name}/b?joined={joined['b']}"),
                   ("DELETE", f"/v1/members/{name}/b?joined={joined['b']}")]
         if level >= RELEASE_0_5_LEVEL:
             # This write is recorded, and its parameters are not in canonical order.
@@ -35,13 +38,14 @@ class Retries:
                 raise Failed(f"{method} {target} failed: {response}")
             self.originals.append((name, method, target, response))
 
-    def check(self) -> None:
+    def check(self, has_history: bool = True) -> None:
         """Repeats every write through every node."""
         for node in self.cluster.nodes:
             for name, method, target, original in self.originals:
                 retry = self.send(node, name, method, target)
-                # A compaction can discard the results of a write, whose retry is still recognized.
-                if retry != original and '"code":"results_forgotten"' not in retry[1]:
+                # Below level 13, a group stores no results, so a retry reads them from the history.
+                may_forget = not has_history and self.levels[name] < RELEASE_0_5_LEVEL
+                if retry != original and not (may_forget and '"code":"results_forgotten"' in retry[1]):
                     raise Failed(f"the retry of {method} {target} on node {node} returned {retry}, not {original}")
 
     def respell(self, name: str) -> None:
@@ -74,5 +78,5 @@ def upgrade_with_retries(cluster: MixedCluster, new: pathlib.Path) -> None:
         standby.command("follow", "caucus", "--wait", "--from", ",".join(cluster.endpoints))
         standby.command("follow", "promote", "--yes")
         retries.cluster = standby
-        retries.check()
+        retries.check(has_history=False)
     print(f"all {len(retries.originals)} writes of levels {old_level} and {level} are recognized", flush=True)

@@ -227,7 +227,8 @@ impl Route {
                     .is_none_or(|it| it.serving("GET").is_some())
     }
 
-    /// Disables the flags that are off among those that select another read. A write refuses such a flag instead.
+    /// Disables the flags that are off among those that select another read. A write keeps its variant, because
+    /// `DELETE …?schema=false` would otherwise delete the value.
     pub(crate) fn disable_flags(&self, method: &Method, query: &mut Query) {
         let flags = match self.service {
             Service::Key if method.is_safe() => KEY_READ_FLAGS,

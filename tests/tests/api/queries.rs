@@ -33,11 +33,17 @@ fn a_flag_that_is_off_selects_no_other_read() {
         let plain = client.get(path).done();
         assert_eq!(client.get(&format!("{path}?{off}")).done(), plain);
     }
-    for write in ["app?policy", "app/a?schema", "app/a?validate"] {
+    for write in ["app/a?schema", "app/a?validate"] {
         let refused = client.put(&format!("/v1/config/{write}=false"), &json!({}));
         refused.assert_problem(400, "bad_query_value");
     }
-    client.put("/v1/config/app?policy=yes", &json!({})).done();
+    send(client, "DELETE", "/v1/config/app/a?schema=false", "")
+        .assert_problem(400, "bad_query_value");
+    client.get("/v1/config/app/a").done();
+    // A namespace has no other write, and release 0.5.0 accepts every value.
+    for target in ["/v1/config/app?policy=yes", "/v1/config/app?policy=false"] {
+        client.put(target, &json!({})).done();
+    }
 }
 
 #[test]
@@ -155,5 +161,23 @@ fn member_writes_with_different_joined_parameters_differ() {
         for query in [other, &format!("joined={}", joined + 1)] {
             send(query).assert_problem(422, "idempotency_key_reused");
         }
+    }
+}
+
+#[test]
+fn the_retries_of_a_departed_member_need_no_history() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let client = &mut cluster.client(1);
+    let member = json!({"id": "m", "ttl": 600});
+    client.post("/v1/members/g", &member).done();
+    for _ in 0..2 {
+        for method in ["PUT", "DELETE"] {
+            let request = (method, "/v1/members/g/m");
+            let response = client.send_as("key", request, &json!({"metadata": 1}));
+            assert_eq!(response.status, 204, "{method}");
+        }
+        let written = client.put("/v1/kv/a", &json!(1)).done();
+        let compaction = json!({"revision": written["revision"]});
+        client.post("/v1/compact", &compaction).done();
     }
 }

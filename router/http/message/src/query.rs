@@ -181,7 +181,7 @@ impl QueryPair {
 
 impl Param<'_> {
     /// Whether the value is `0`, or `false` in any case, as Python's `False` is.
-    pub fn is_off(&self) -> bool {
+    fn is_off(&self) -> bool {
         let is_off = |value: &[u8]| value == b"0" || value.eq_ignore_ascii_case(b"false");
         self.value.is_some_and(is_off)
     }

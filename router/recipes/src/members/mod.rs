@@ -12,7 +12,7 @@ use caucus_api::ProblemKind;
 use caucus_api::shard::{Put, Record};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
-use caucus_router::{IdempotencyKey, Outcome};
+use caucus_router::{IdempotencyKey, Outcome, Transacted};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -210,9 +210,16 @@ async fn executed_before(
         Some(joined) => TxnBuilder::new().if_created(key, joined),
         None => TxnBuilder::new().if_there(key),
     };
-    let done = frontend.execute(steps.read(key), name, deadline).await?;
-    match done.held && done.revision <= before {
-        true => Ok(done.revision),
+    let (held, revision) = match frontend.execute(steps.read(key), name, deadline).await {
+        Ok(done) => (done.held, done.revision),
+        // The result of the read requires history, but the stored branch is sufficient.
+        Err(error) => {
+            let done = Transacted::branches_only(error)?.done;
+            (done.path.first() == Some(&true), Revision(done.revision))
+        }
+    };
+    match held && revision <= before {
+        true => Ok(revision),
         false => Err(Error::NotFound),
     }
 }

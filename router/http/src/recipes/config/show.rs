@@ -227,9 +227,6 @@ pub(super) async fn policy(mut call: HttpCall<'_>, path: &Path) -> Result<Answer
         Method::GET => config::policy(frontend, namespace, deadline).await?,
         Method::PUT => {
             let (requested, _) = call.json::<PolicyBody>().await?;
-            if call.query.find("policy").is_some_and(|flag| flag.is_off()) {
-                return Err(params::impossible("policy", "`true` or omitted"));
-            }
             let versions_max = requested.versions_max;
             let policy = VersionPolicy {
                 versions_max: versions_max.unwrap_or(VersionPolicy::default().versions_max),
