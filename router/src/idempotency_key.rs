@@ -53,7 +53,7 @@ impl IdempotencyKey {
     /// the key's fingerprints, of which there can be three.
     #[must_use]
     pub fn with_fingerprint(mut self, mut added: u64, is_stored: bool) -> IdempotencyKey {
-        debug_assert_eq!(self.alternates[1], 0, "the key has three fingerprints");
+        caucus_sync::invariant!(self.alternates[1] == 0, "the key has three fingerprints");
         if is_stored {
             std::mem::swap(&mut self.fingerprint, &mut added);
         }

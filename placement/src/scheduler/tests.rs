@@ -103,7 +103,9 @@ fn a_delayed_deposition_holds_back_new_moves() {
     health.is_deposing = true;
     let constraints = Constraints::new(&catalog, &health, PlannerLimits::default());
     let found = holds(MOVERS, &vnode_move(&catalog, 1, 2), &constraints);
-    assert_eq!(found, [Some(Hold::Following); 4]);
+    // The next attempt of the deposition aborts an operator's move.
+    let held = Some(Hold::Following);
+    assert_eq!(found, [None, held, held, held]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::limits::BATCH_OPERATIONS_MAX;
 use caucus_http_types::Text;
-use caucus_http_types::batch::{Batch, BatchDone, BatchOperation, BatchPut};
+use caucus_http_types::batch::{BatchDone, BatchOperation, BatchPut, BatchRequest};
 use caucus_ring::Revision;
 use caucus_router::{Error, HistoryPin, Op, OpAnswer};
 use futures::future::join_all;
@@ -51,7 +51,7 @@ pub(super) fn operations() -> Vec<Operation> {
         openapi::post("batch", "/v1/batch", summary)
             .idempotency(openapi::IdempotencyUse::Refused)
             .query(TIMEOUT)
-            .takes::<Batch<'_>>()
+            .takes::<BatchRequest<'_>>()
             .example(serde_json::json!({ "operations": [
                 { "put": { "key": "/a", "value": "text" } },
                 { "get": { "key": "/a" } },
@@ -201,7 +201,7 @@ fn is_leased_read(answer: &Result<OpAnswer, Error>) -> bool {
 }
 
 fn parse(body: &Bytes) -> Result<Vec<BatchOperation<'_>>, Problem> {
-    let parsed: Batch<'_> = body::parse(body)?;
+    let parsed: BatchRequest<'_> = body::parse(body)?;
     if parsed.operations.len() > BATCH_OPERATIONS_MAX {
         return Err(Problem::new(
             Code::TooManyOperations,

@@ -66,6 +66,6 @@ fn problems_match_their_type() {
     ] {
         let mut json = Vec::new();
         problem.write_json(&mut json);
-        parsed::<shown::Problem>(&json);
+        parsed::<shown::ProblemDetails>(&json);
     }
 }

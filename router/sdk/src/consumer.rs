@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_http_types::topics::{ConsumerAck, ConsumerFetch, FetchedMessages, Message};
+use caucus_http_types::topics::{ConsumerAck, ConsumerFetch, FetchedMessages, MessageInfo};
 use hyper::header::HeaderName;
 use serde_json::Value;
 
@@ -56,7 +56,7 @@ impl SharedConsumer {
         let response = endpoints.send(&request).await?;
         let page: FetchedMessages = endpoints.read(&response)?;
         let verbatim: FetchedMessages<Value> = endpoints.read(&response)?;
-        let delivery = |(fields, message): (&Message, Value)| DeliveredMessage {
+        let delivery = |(fields, message): (&MessageInfo, Value)| DeliveredMessage {
             offset: fields.offset,
             deliveries: page.times,
             message,

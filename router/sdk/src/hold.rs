@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use caucus_http_types::accounts::Auth;
 use caucus_http_types::kv::Record;
-use caucus_http_types::locks::Holder;
+use caucus_http_types::locks::LockHolder;
 use hyper::Method;
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
@@ -53,7 +53,7 @@ impl GuardOptions {
 
 /// The result of a successful acquire or campaign.
 pub(crate) struct Acquisition {
-    pub(crate) holder: Holder,
+    pub(crate) holder: LockHolder,
     /// The TTL of the lease, if the response names it.
     pub(crate) ttl_s: Option<u64>,
     /// The request that ends the hold.
@@ -88,7 +88,7 @@ impl HoldGuard {
                 ttl_s,
                 release,
             } = accept(client.turn(left, &request).await?);
-            let Holder { key, token, lease } = holder;
+            let LockHolder { key, token, lease } = holder;
             let ttl_s = ttl_s.unwrap_or(options.lease_ttl_s());
             let deleted = key_deleted(client.clone(), key.clone(), token, options);
             let delay = Duration::from_secs(options.delay_s());

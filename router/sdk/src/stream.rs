@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use caucus_http_types::problem::{Alive, End, MessageHead};
+use caucus_http_types::problem::{Alive, MessageHead, StreamEnd};
 use hyper::header::HeaderName;
 use tokio::time::Instant;
 
@@ -134,7 +134,7 @@ impl ResumingStream {
                     }
                 }
                 "end" => {
-                    let end: End = serde_json::from_slice(&line).unwrap_or_default();
+                    let end: StreamEnd = serde_json::from_slice(&line).unwrap_or_default();
                     return Err(Error::Refused(end.problem.into()).into());
                 }
                 "changes" if head.more || !self.fragments.is_empty() => {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use caucus_http_types::watch::{Change, WatchMessage};
+use caucus_http_types::watch::{WatchMessage, WatchedChange};
 use caucus_http_types::{Json, Key};
 use caucus_sdk::ResumingStream;
 
@@ -204,7 +204,7 @@ fn text(message: &Message, parsed: &WatchMessage) -> String {
         let line = format!("{revision}\t{kind}\t{key}\t{values}");
         line.trim_end_matches('\t').to_owned() + "\n"
     };
-    let change = |change: &Change| {
+    let change = |change: &WatchedChange| {
         let mut values = value_column(&change.value, &change.value64);
         if let Some(previous) = &change.previous {
             values += "\twas ";

@@ -5,7 +5,7 @@ use std::time::Duration;
 use caucus_cli::endpoints::{self, Ask, Endpoints, Error};
 use caucus_cli::fatal::Fatal;
 use caucus_http_types::accounts::Auth;
-use caucus_http_types::cluster::{Cluster, ClusterStatus, Node, NodeState};
+use caucus_http_types::cluster::{Cluster, ClusterStatus, NodeInfo, NodeState};
 use caucus_http_types::rebalance::{Held, Rebalance};
 use hyper::Method;
 use serde::de::DeserializeOwned;
@@ -151,9 +151,9 @@ fn users(seen: &Cluster, auth: &Auth) -> Finding {
 
 /// Checks whether replicas and leaders are balanced across the live nodes.
 fn balance(seen: &Cluster, is_paused: bool) -> Vec<Finding> {
-    let is_live = |it: &&Node| it.state == NodeState::Up && it.roles.shard;
-    let nodes: Vec<&Node> = seen.nodes.iter().filter(is_live).collect();
-    let ends = |what: &str, count: fn(&Node) -> u64| {
+    let is_live = |it: &&NodeInfo| it.state == NodeState::Up && it.roles.shard;
+    let nodes: Vec<&NodeInfo> = seen.nodes.iter().filter(is_live).collect();
+    let ends = |what: &str, count: fn(&NodeInfo) -> u64| {
         let least = nodes.iter().min_by_key(|it| count(it))?;
         let most = nodes.iter().max_by_key(|it| count(it))?;
         let (high, low) = (count(most), count(least));

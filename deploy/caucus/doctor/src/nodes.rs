@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_cli::endpoints::{Ask, Cluster, SignIn, TlsArgs};
-use caucus_http_types::cluster::Node;
+use caucus_http_types::cluster::NodeInfo;
 use futures::future::join_all;
 use hyper::Method;
 use tokio::time::Instant;
@@ -33,7 +33,11 @@ pub(super) struct NodeMetrics {
 
 /// Scrapes each node twice, except for suspect nodes. TLS is used if the configured
 /// endpoints use it.
-pub(super) async fn watch(nodes: &[Node], options: &Cluster, watch: Duration) -> Vec<ScrapedNode> {
+pub(super) async fn watch(
+    nodes: &[NodeInfo],
+    options: &Cluster,
+    watch: Duration,
+) -> Vec<ScrapedNode> {
     let begun = Instant::now();
     let nodes = nodes
         .iter()

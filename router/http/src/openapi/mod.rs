@@ -78,8 +78,10 @@ pub(crate) fn own_operations() -> Vec<Operation> {
 fn describe() -> Value {
     let mut generators = Generators::new();
     let (mut tags, mut paths) = (Vec::new(), Map::new());
-    generators.responses.subschema_for::<shown::Problem>();
-    generators.responses.subschema_for::<shown::End>();
+    generators
+        .responses
+        .subschema_for::<shown::ProblemDetails>();
+    generators.responses.subschema_for::<shown::StreamEnd>();
     generators.responses.subschema_for::<shown::Alive>();
     for ((_, tag, _), operation) in operations() {
         tags.push(json!({ "name": tag }));

@@ -43,7 +43,7 @@ pub(super) fn name_alternatives(schemas: &mut Map<String, Value>) {
     }
     for (name, schema) in added {
         let replaced = schemas.insert(name, schema);
-        debug_assert_eq!(replaced, None, "an alternative has the name of a type");
+        assert_eq!(replaced, None, "an alternative has the name of a type");
     }
 }
 

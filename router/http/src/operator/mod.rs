@@ -27,7 +27,7 @@ use std::time::Duration;
 use caucus_access::Frontend;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Explain, Forecast};
-use caucus_http_types::cluster::{Group, Node, NodeWithReplicas};
+use caucus_http_types::cluster::{GroupInfo, NodeInfo, NodeWithReplicas};
 use caucus_http_types::rebalance::{Held, Rebalance, RebalancePlan};
 use caucus_http_types::ring::{RingLookup, Vnode};
 use caucus_ring::{ClusterMap, GroupId, NodeId};
@@ -40,7 +40,7 @@ use crate::reply::Reply;
 /// The status of rebalancing omits its progress if the placement leader does not respond within this time.
 const PROGRESS_TIMEOUT: Duration = Duration::from_millis(500);
 
-async fn nodes(call: HttpCall<'_>) -> Result<Reply<Vec<Node>>, Problem> {
+async fn nodes(call: HttpCall<'_>) -> Result<Reply<Vec<NodeInfo>>, Problem> {
     Ok(Reply::ok(&seen::nodes(&seen::observe(&call).await?)))
 }
 
@@ -54,11 +54,11 @@ async fn node(call: HttpCall<'_>, named: &str) -> Result<Reply<NodeWithReplicas>
     Ok(Reply::ok(&NodeWithReplicas { node }))
 }
 
-async fn groups(call: HttpCall<'_>) -> Result<Reply<Vec<Group>>, Problem> {
+async fn groups(call: HttpCall<'_>) -> Result<Reply<Vec<GroupInfo>>, Problem> {
     Ok(Reply::ok(&seen::groups(&seen::observe(&call).await?)))
 }
 
-async fn group(call: HttpCall<'_>, named: &str) -> Result<Reply<Group>, Problem> {
+async fn group(call: HttpCall<'_>, named: &str) -> Result<Reply<GroupInfo>, Problem> {
     let observed = seen::observe(&call).await?;
     let id = named.parse().ok().map(GroupId);
     let found = id.and_then(|id| observed.map.group(id));

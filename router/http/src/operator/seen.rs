@@ -18,14 +18,14 @@ pub(super) async fn observe(call: &HttpCall<'_>) -> Result<ObservedCluster, Prob
         .ok_or_else(no_map)
 }
 
-pub(super) fn nodes(seen: &ObservedCluster) -> Vec<shown::Node> {
+pub(super) fn nodes(seen: &ObservedCluster) -> Vec<shown::NodeInfo> {
     seen.map.nodes().iter().map(|it| node(seen, it)).collect()
 }
 
-pub(super) fn node(seen: &ObservedCluster, node: &Node) -> shown::Node {
+pub(super) fn node(seen: &ObservedCluster, node: &Node) -> shown::NodeInfo {
     let (id, about) = (node.id, seen.about(node.id));
     let groups = || seen.map.groups().iter();
-    shown::Node {
+    shown::NodeInfo {
         build_commit: about
             .map(|it| it.commit.clone())
             .filter(|it| !it.is_empty()),
@@ -80,19 +80,19 @@ pub(super) fn replicas_of_node(seen: &ObservedCluster, node: NodeId) -> Vec<Repl
     replicas.collect()
 }
 
-pub(super) fn groups(seen: &ObservedCluster) -> Vec<shown::Group> {
+pub(super) fn groups(seen: &ObservedCluster) -> Vec<shown::GroupInfo> {
     let (groups, shares) = (seen.map.groups().iter(), shares(&seen.map));
     groups.map(|it| group(seen, it, &shares)).collect()
 }
 
-pub(super) fn single_group(seen: &ObservedCluster, found: &Group) -> shown::Group {
+pub(super) fn single_group(seen: &ObservedCluster, found: &Group) -> shown::GroupInfo {
     group(seen, found, &shares(&seen.map))
 }
 
-fn group(seen: &ObservedCluster, group: &Group, shares: &Shares) -> shown::Group {
+fn group(seen: &ObservedCluster, group: &Group, shares: &Shares) -> shown::GroupInfo {
     let (vnodes, arc_share) = shares.get(&group.id).copied().unwrap_or((0, 0.0));
     let change = seen.map.pending().replicas.get(&group.id);
-    shown::Group {
+    shown::GroupInfo {
         arc_share,
         change: change.map(|change| ReplicaChange {
             change: change.number,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use caucus_api::shard::Put;
 use caucus_http_types::Key;
 use caucus_http_types::elections::{
-    Campaign, Candidacy, Candidate, Elected, Election, ElectionEvent, Proclaimed, Resigned,
+    Campaign, Candidacy, CandidateInfo, Elected, Election, ElectionEvent, Proclaimed, Resigned,
 };
 use caucus_http_types::names::ElectionNames;
 use caucus_recipes::elections::{self, ElectionCandidate, Error, Observer};
@@ -129,7 +129,7 @@ async fn resign(call: HttpCall<'_>, election: &str) -> Result<Reply<Resigned>, P
     Ok(Reply::at(resigned.await?, &Resigned { resigned: true }))
 }
 
-async fn leader(call: HttpCall<'_>, election: &str) -> Result<Reply<Candidate>, Problem> {
+async fn leader(call: HttpCall<'_>, election: &str) -> Result<Reply<CandidateInfo>, Problem> {
     let queue = elections::queue(election);
     let (leader, revision) = elections::leader(call.frontend, &queue, call.deadline).await?;
     let leader = leader.ok_or(Error::NoLeader)?;
@@ -145,10 +145,10 @@ async fn candidates(call: HttpCall<'_>, election: &str) -> Result<Reply<Election
     Ok(Reply::at(revision, &election))
 }
 
-fn shown(candidate: &ElectionCandidate) -> Candidate {
+fn shown(candidate: &ElectionCandidate) -> CandidateInfo {
     let record = &candidate.record;
     let (value, value64, content_type) = value_fields(&record.content_type, &record.value);
-    Candidate {
+    CandidateInfo {
         key: Key::of(&candidate.key),
         token: record.create_revision,
         lease: show(record.lease),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_http_types::leases::{
-    Lease, LeaseAlive, LeaseGrant, LeaseGranted, LeaseKeepalive, LeasePage, LeaseWithKeys,
+    LeaseAlive, LeaseGrant, LeaseGranted, LeaseInfo, LeaseKeepalive, LeasePage, LeaseWithKeys,
     LeasesAlive,
 };
 use caucus_http_types::{Key, Thousandths};
@@ -147,8 +147,8 @@ fn shown_alive((lease, ttl): (u64, Option<Duration>)) -> LeaseAlive {
     }
 }
 
-fn shown(lease: &LeaseStatus) -> Lease {
-    Lease {
+fn shown(lease: &LeaseStatus) -> LeaseInfo {
+    LeaseInfo {
         lease: show(lease.id),
         ttl: lease.ttl.as_secs(),
         rest: Thousandths(lease.rest.as_secs_f64()),

@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use caucus_http_types::Key;
 use caucus_http_types::locks::{
-    self as shown, Holder, LockAcquire, LockAcquired, LockAttempt, LockChecked, LockHeld, LockMode,
-    LockQueue, LockReleased, RequestedLockKind,
+    self as shown, LockAcquire, LockAcquired, LockAttempt, LockChecked, LockHeld, LockHolder,
+    LockMode, LockQueue, LockReleased, RequestedLockKind,
 };
 use caucus_http_types::names::LockNames;
 use caucus_recipes::locks::{self, AcquireOptions, LockKind, PERMITS_MAX};
@@ -84,8 +84,8 @@ async fn acquire(mut call: HttpCall<'_>, lock: &str) -> Result<Reply<LockAcquire
 }
 
 /// The key consists of a name and a lease ID, so it is always UTF-8.
-pub(super) fn holder(key: &[u8], token: u64, lease: u64) -> Holder {
-    Holder {
+pub(super) fn holder(key: &[u8], token: u64, lease: u64) -> LockHolder {
+    LockHolder {
         key: String::from_utf8_lossy(key).into_owned(),
         token,
         lease: show(lease),

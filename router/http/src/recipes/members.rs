@@ -2,7 +2,7 @@
 
 use caucus_http_types::Json;
 use caucus_http_types::members::{
-    Member, MemberChange, MemberJoin, MemberUpdate, Members, MembershipEvent,
+    Member, MemberChange, MemberJoin, MemberList, MemberUpdate, MembershipEvent,
 };
 use caucus_http_types::names::MemberGroupNames;
 use caucus_recipes::Written;
@@ -95,10 +95,10 @@ pub(crate) fn check_metadata(metadata: &Written) -> Result<(), Problem> {
     readable.map_err(|why| invalid(format!("`metadata`: {why}")))
 }
 
-async fn list(call: HttpCall<'_>, group: &str) -> Result<Reply<Members>, Problem> {
+async fn list(call: HttpCall<'_>, group: &str) -> Result<Reply<MemberList>, Problem> {
     let (members, revision) = members::list(call.frontend, group, call.deadline).await?;
     let members = members.iter().map(shown).collect();
-    Ok(Reply::at(revision, &Members { members }))
+    Ok(Reply::at(revision, &MemberList { members }))
 }
 
 /// Parses `joined`, which restricts a request to the member that joined at that revision.

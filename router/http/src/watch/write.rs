@@ -170,7 +170,7 @@ mod tests {
             parsed::<WatchMessage>(&line(|frames| frames.message("state", None, state)));
         }
         for reason in [End::Compacted { revision: 5 }, End::Lagging { resume: 5 }] {
-            parsed::<shown::End>(&line(|frames| end(frames, reason)));
+            parsed::<shown::StreamEnd>(&line(|frames| end(frames, reason)));
         }
     }
 }

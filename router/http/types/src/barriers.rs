@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::locks::Holder;
+use crate::locks::LockHolder;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -49,7 +49,7 @@ pub struct BarrierOpen {
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct BarrierEntered {
     #[serde(flatten)]
-    pub holder: Holder,
+    pub holder: LockHolder,
     pub ttl: u64,
 }
 

@@ -5,12 +5,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::kv::{Record, WasDeleted, WasPut};
-use crate::problem::Problem;
+use crate::problem::ProblemDetails;
 use crate::{Text, given};
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Batch<'a> {
+#[schemars(rename = "Batch")]
+pub struct BatchRequest<'a> {
     #[serde(borrow)]
     pub operations: Vec<BatchOperation<'a>>,
 }
@@ -82,5 +83,5 @@ pub struct BatchResult {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delete: Option<WasDeleted>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<Problem>,
+    pub error: Option<ProblemDetails>,
 }

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::locks::Holder;
+use crate::locks::LockHolder;
 use crate::{Json, Key, given};
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -38,7 +38,7 @@ pub struct Candidacy<'a> {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Elected {
     #[serde(flatten)]
-    pub holder: Holder,
+    pub holder: LockHolder,
     /// The TTL in seconds, unless the request has named a lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: Option<u64>,
@@ -46,7 +46,8 @@ pub struct Elected {
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Candidate {
+#[schemars(rename = "Candidate")]
+pub struct CandidateInfo {
     #[serde(flatten)]
     pub key: Key,
     pub token: u64,
@@ -62,7 +63,7 @@ pub struct Candidate {
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Election {
     pub election: String,
-    pub candidates: Vec<Candidate>,
+    pub candidates: Vec<CandidateInfo>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -70,7 +71,7 @@ pub struct Election {
 pub enum ElectionEvent {
     Leader {
         #[serde(flatten)]
-        leader: Candidate,
+        leader: CandidateInfo,
         at: u64,
     },
     /// The election has no leader.

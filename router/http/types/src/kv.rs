@@ -5,7 +5,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
-use crate::problem::Problem;
+use crate::problem::ProblemDetails;
 use crate::{Json, Key};
 
 /// A key with its value. A request with `keys_only` gets no value and no media type.
@@ -100,7 +100,7 @@ pub enum ListingLine {
     Record(Record),
     Prefix(FoldedPrefix),
     End(ListingEnd),
-    Problem(Problem),
+    Problem(ProblemDetails),
 }
 
 /// The common prefix of keys that contain the delimiter.

@@ -48,7 +48,8 @@ pub struct LeasesAlive {
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Lease {
+#[schemars(rename = "Lease")]
+pub struct LeaseInfo {
     pub lease: String,
     pub ttl: u64,
     pub rest: Thousandths,
@@ -59,7 +60,7 @@ pub struct Lease {
 #[serde(default)]
 pub struct LeaseWithKeys {
     #[serde(flatten)]
-    pub status: Lease,
+    pub status: LeaseInfo,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<Vec<Key>>,
 }
@@ -67,6 +68,6 @@ pub struct LeaseWithKeys {
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct LeasePage {
-    pub leases: Vec<Lease>,
+    pub leases: Vec<LeaseInfo>,
     pub more: bool,
 }

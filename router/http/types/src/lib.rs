@@ -1,7 +1,7 @@
 //! The bodies of the HTTP API's requests and responses. The server, the Rust client and the commands share them, and the
 //! OpenAPI document is derived from them.
 //!
-//! - The name of a type is the name of its schema, and its doc comments are the schema's descriptions.
+//! - The name of a type is the name of its schema, unless `schemars` renames it, and its doc comments are the schema's descriptions.
 //! - A client must read the responses of older and newer servers. A response therefore has `#[serde(default)]`, accepts
 //!   unknown fields, and declares its enumerations with `words!`.
 //! - An older server rejects unknown fields, so a request omits the fields that are not set.

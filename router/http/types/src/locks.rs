@@ -50,7 +50,7 @@ pub struct LockHeld {
 
 // The fields that identify the holder of a lock, a leader, or a party in a barrier.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Holder {
+pub struct LockHolder {
     pub key: String,
     pub token: u64,
     pub lease: String,
@@ -59,7 +59,7 @@ pub struct Holder {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LockAcquired {
     #[serde(flatten)]
-    pub holder: Holder,
+    pub holder: LockHolder,
     /// The TTL in seconds, unless the request has named a lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: Option<u64>,

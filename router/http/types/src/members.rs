@@ -41,7 +41,7 @@ pub struct Member {
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Members {
+pub struct MemberList {
     pub members: Vec<Member>,
 }
 

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Problem {
+#[schemars(rename = "Problem")]
+pub struct ProblemDetails {
     #[serde(rename = "type")]
     pub kind: String,
     pub title: String,
@@ -22,7 +23,7 @@ pub struct Problem {
     pub violations: Vec<SchemaViolation>,
 }
 
-impl Problem {
+impl ProblemDetails {
     /// Whether the request is known to have changed nothing.
     pub fn is_not_applied(&self) -> bool {
         self.outcome == Some(WriteOutcome::NotApplied)
@@ -45,11 +46,12 @@ pub struct SchemaViolation {
 /// The final message of a stream, with the reason why it ends.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct End {
+#[schemars(rename = "End")]
+pub struct StreamEnd {
     #[schemars(extend("const" = "end"))]
     pub event: String,
     #[serde(flatten)]
-    pub problem: Problem,
+    pub problem: ProblemDetails,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compact_revision: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]

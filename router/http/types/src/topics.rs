@@ -80,7 +80,8 @@ pub struct TopicMessage<'a> {
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Published {
+#[schemars(rename = "Published")]
+pub struct PublishedMessages {
     pub first: u64,
     pub last: u64,
     pub revision: u64,
@@ -88,7 +89,8 @@ pub struct Published {
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Message {
+#[schemars(rename = "Message")]
+pub struct MessageInfo {
     pub offset: u64,
     #[serde(flatten)]
     pub key: Key,
@@ -104,7 +106,7 @@ pub struct Message {
 
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Messages {
-    pub messages: Vec<Message>,
+    pub messages: Vec<MessageInfo>,
     pub after: u64,
     pub next: u64,
     pub generation: u64,
@@ -118,7 +120,7 @@ pub struct Messages {
 pub enum TopicEvent {
     Message {
         #[serde(flatten)]
-        message: Message,
+        message: MessageInfo,
     },
     /// Retention or a deletion has removed messages before their delivery.
     Gone(TopicGap),
@@ -237,7 +239,7 @@ pub struct ConsumerPosition {
 // A client that passes the messages on verbatim chooses another `M`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "FetchedMessages")]
-pub struct FetchedMessages<M = Message> {
+pub struct FetchedMessages<M = MessageInfo> {
     pub messages: Vec<M>,
     #[serde(default)]
     pub times: u32,

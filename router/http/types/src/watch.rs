@@ -71,13 +71,14 @@ pub struct WatchChanges {
     /// Whether the next message continues this revision.
     #[serde(skip_serializing_if = "is_default")]
     pub more: bool,
-    pub changes: Vec<Change>,
+    pub changes: Vec<WatchedChange>,
 }
 
 /// The change of one key. Only a `put` has a value, `create_revision`, `version` and a lease.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Change {
+#[schemars(rename = "Change")]
+pub struct WatchedChange {
     #[serde(rename = "type")]
     pub kind: KeyChangeKind,
     #[serde(flatten)]

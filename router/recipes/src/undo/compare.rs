@@ -30,7 +30,7 @@ pub struct UndoCursor {
 }
 
 /// The comparison of a key range at two revisions.
-pub(super) struct Comparison {
+pub(super) struct UndoComparison {
     /// The exclusive end of the range; empty if it is unbounded.
     pub(super) end: Bytes,
     /// The revision to return to.
@@ -40,7 +40,7 @@ pub(super) struct Comparison {
     pub(super) limit: usize,
 }
 
-impl Comparison {
+impl UndoComparison {
     /// Returns the differences of one page in key order, and the start of the next page.
     pub(super) async fn page(
         &self,

@@ -21,7 +21,7 @@ use caucus_ring::Revision;
 use caucus_router::Completion;
 use tokio::time::Instant;
 
-use self::compare::Comparison;
+use self::compare::UndoComparison;
 pub use self::compare::UndoCursor;
 pub use self::moment::{Moment, MomentError, moment_in};
 pub use self::plan::{RESERVED_PREFIX, UndoAction, UndoStep};
@@ -97,7 +97,7 @@ pub async fn page(
         Some(revision) => revision,
         None => frontend.granted(deadline).await?,
     };
-    let comparison = Comparison {
+    let comparison = UndoComparison {
         end: request.end,
         target: request.target,
         base,

@@ -97,8 +97,8 @@ pub struct Problem {
     pub retryable: bool,
 }
 
-impl From<reported::Problem> for Problem {
-    fn from(problem: reported::Problem) -> Problem {
+impl From<reported::ProblemDetails> for Problem {
+    fn from(problem: reported::ProblemDetails) -> Problem {
         Problem {
             code: problem.code,
             detail: problem.detail,
@@ -121,7 +121,7 @@ pub(super) fn problem(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> P
         .get(CONTENT_TYPE)
         .is_some_and(|kind| kind == "application/problem+json");
     let parsed = is_problem
-        .then(|| serde_json::from_slice::<reported::Problem>(body).ok())
+        .then(|| serde_json::from_slice::<reported::ProblemDetails>(body).ok())
         .flatten()
         .map(Problem::from);
     let is_text = headers

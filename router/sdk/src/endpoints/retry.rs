@@ -82,8 +82,8 @@ impl EndpointFailure {
         let error = Error::Refused(problem(head.status, &head.headers, body));
         let seconds = head.headers.get(RETRY_AFTER);
         let seconds = seconds.and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
-        let is_not_applied =
-            serde_json::from_slice::<reported::Problem>(body).is_ok_and(|it| it.is_not_applied());
+        let is_not_applied = serde_json::from_slice::<reported::ProblemDetails>(body)
+            .is_ok_and(|it| it.is_not_applied());
         EndpointFailure {
             retry_after: Duration::from_secs(u64::from(seconds.unwrap_or(0))),
             is_unknown: head.status.is_server_error() && !is_not_applied,

@@ -8,11 +8,11 @@ from suites.conformance.programs import ClientError, Program
 
 # The public functions that each operation calls, directly or through the SDK.
 FUNCTIONS = {
-    "get": "Client::get Endpoints::send_for_json",
+    "get": "Client::get",
     "get_bytes": "Client::get_bytes Endpoints::send",
-    "put": "Client::put Client::put_bytes",
+    "put": "Client::put Client::put_bytes Endpoints::send_for",
     "delete": "Client::delete",
-    "transact": "Client::txn Client::once",
+    "transact": "Client::txn Client::once Endpoints::send_for_json",
     "increment": "Client::once_for_text Endpoints::send_for_text",
     "watch": "Client::watch",
     "stream.next": "Watch::next Watch::next_line Watch::started TopicStream::next_line",

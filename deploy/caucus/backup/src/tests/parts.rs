@@ -31,7 +31,7 @@ async fn a_large_chunk_fills_several_parts() {
     let made = crate::create(&place, &source, &backup_options(false, None)).await;
     assert_eq!(made.unwrap().backups[0].parts.len(), 3);
     let found = restored(&place, RestorePoint::Latest, None).await;
-    assert_eq!(found.unwrap().len(), 21);
+    assert_eq!(found.unwrap().len(), count);
 }
 
 #[tokio::test]
@@ -40,7 +40,8 @@ async fn an_oversized_part_is_read_up_to_the_size_in_its_manifest() {
     let mut store = FakeStore::default();
     let mut backup = advance(&place, &mut store, &backup_options(false, None)).await;
     let (mut entries, value) = (BytesMut::new(), Bytes::from(vec![0_u8; 1 << 20]));
-    for revision in 1..=21 {
+    let count = ((crate::part::BYTES + caucus_api::backup::ENTRY_BYTES_MAX) >> 20) + 1;
+    for revision in 1..=count as u64 {
         item(&Bytes::from_static(b"/a"), &value, revision).append(&mut entries);
     }
     let (file, bytes) = crate::part::pack((backup.id.as_str(), 1), &entries, None).unwrap();

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use caucus_api::backup::{ANY_REVISION, Entry, Kind};
 use caucus_api::znode;
 use caucus_http_types::backup::RestoredEntries;
-use caucus_http_types::batch::{Batch, BatchDelete, BatchDone, BatchOperation};
+use caucus_http_types::batch::{BatchDelete, BatchDone, BatchOperation, BatchRequest};
 use caucus_http_types::kv::{self, Page};
 use caucus_http_types::txn::{Is, Txn, TxnCompare, TxnDone, TxnOperation, TxnSpan};
 
@@ -190,7 +190,7 @@ fn is_implicit(root: &[u8], key: &[u8], item: &kv::Record) -> bool {
 }
 
 async fn delete_keys(endpoints: &Endpoints, operations: Vec<BatchOperation<'_>>) -> Option<bool> {
-    let request = post("/v1/batch", body(&Batch { operations })).repeatable();
+    let request = post("/v1/batch", body(&BatchRequest { operations })).repeatable();
     let done: BatchDone = endpoints.send_for(&request).await.ok()?;
     let errors = done.results.iter().filter_map(|it| it.error.as_ref());
     let mut codes = errors.map(|error| error.code.as_str());

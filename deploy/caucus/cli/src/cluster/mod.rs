@@ -18,7 +18,8 @@ pub(crate) mod verify;
 use std::time::Duration;
 
 use caucus_http_types::cluster::{
-    Cluster, Group, GroupsAdd, LeadTransfer, Node, NodeReplace, ReplicaMove, ReplicationChange,
+    Cluster, GroupInfo, GroupsAdd, LeadTransfer, NodeInfo, NodeReplace, ReplicaMove,
+    ReplicationChange,
 };
 use caucus_http_types::rebalance::{Rebalance, RebalancePlan};
 use clap::{Subcommand, ValueEnum};
@@ -359,7 +360,7 @@ impl NodeChangeArgs {
 
     /// Waits until the node has no replicas or no longer exists.
     async fn emptied(&self) -> Result<(), Fatal> {
-        let left = async |endpoints: &Endpoints, nodes: &Vec<Node>| {
+        let left = async |endpoints: &Endpoints, nodes: &Vec<NodeInfo>| {
             outcome::check_drain(endpoints, nodes, self.node).await
         };
         poll_with_requests("replicas", &self.target, outcome::NODES, left).await
@@ -506,7 +507,7 @@ async fn change_replicas(
         return Ok(());
     }
     let path = format!("/v1/groups/{group}");
-    let left = |group: &Group| {
+    let left = |group: &GroupInfo| {
         let is_on = |node: u32| group.replicas.iter().any(|it| it.node == node);
         let (has_come, has_gone) = (to.is_none_or(is_on), !from.is_some_and(is_on));
         outcome::left_to_change(group, &path, has_come && has_gone)

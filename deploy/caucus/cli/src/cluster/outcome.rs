@@ -1,6 +1,6 @@
 //! The outcomes of plans, moves, drains and membership changes. A wait fails unless its operation has completed.
 
-use caucus_http_types::cluster::{Group, Node, NodeState, Operated};
+use caucus_http_types::cluster::{GroupInfo, NodeInfo, NodeState, Operated};
 use caucus_http_types::rebalance::{
     Applied, PlanState, PlanStatus, PlanStep, Rebalance, RebalancePlan,
 };
@@ -79,11 +79,11 @@ async fn wait_for_owners(
 /// Returns the number of a node's replicas, and an error if its drain was cancelled.
 pub(super) async fn check_drain(
     endpoints: &Endpoints,
-    nodes: &[Node],
+    nodes: &[NodeInfo],
     id: u32,
 ) -> Result<u64, Fatal> {
     let left = left_to_drain(nodes, id, false)?;
-    let is_draining = |it: &Node| it.node == id && it.state == NodeState::Draining;
+    let is_draining = |it: &NodeInfo| it.node == id && it.state == NodeState::Draining;
     if left == 0 || nodes.iter().any(is_draining) {
         return Ok(left);
     }
@@ -95,12 +95,12 @@ pub(super) async fn check_drain(
         return Ok(left);
     }
     // A completed drain is not listed either, so only a later count of the replicas shows a cancellation.
-    let later = endpoints.send_for::<Vec<Node>>(&get(NODES)).await;
+    let later = endpoints.send_for::<Vec<NodeInfo>>(&get(NODES)).await;
     later.map_or(Ok(left), |nodes| left_to_drain(&nodes, id, true))
 }
 
 /// Like [`check_drain`], for one response. `has_ended` says that the node is known not to be draining.
-fn left_to_drain(nodes: &[Node], id: u32, has_ended: bool) -> Result<u64, Fatal> {
+fn left_to_drain(nodes: &[NodeInfo], id: u32, has_ended: bool) -> Result<u64, Fatal> {
     let Some(node) = nodes.iter().find(|it| it.node == id) else {
         return Ok(0);
     };
@@ -113,7 +113,11 @@ fn left_to_drain(nodes: &[Node], id: u32, has_ended: bool) -> Result<u64, Fatal>
 }
 
 /// Returns 1 during a membership change, and an error if the change has ended without reaching its goal.
-pub(super) fn left_to_change(group: &Group, path: &str, is_reached: bool) -> Result<u64, Fatal> {
+pub(super) fn left_to_change(
+    group: &GroupInfo,
+    path: &str,
+    is_reached: bool,
+) -> Result<u64, Fatal> {
     if group.replicas.is_empty() {
         return Err(unexpected_response(path));
     }
@@ -188,11 +192,11 @@ mod tests {
     #[test]
     fn a_cancelled_drain_ends_the_wait() {
         let left = |state: &str, replicas: u64| {
-            let nodes = [Node {
+            let nodes = [NodeInfo {
                 node: 4,
                 state: state.into(),
                 replicas,
-                ..Node::default()
+                ..NodeInfo::default()
             }];
             left_to_drain(&nodes, 4, false).ok()
         };
@@ -203,7 +207,7 @@ mod tests {
     #[test]
     fn a_membership_change_that_misses_its_goal_ends_the_wait() {
         let groups = json!([{"replicas": [{}]}, {"replicas": [{}], "change": {}}]);
-        let [idle, busy]: [Group; 2] = serde_json::from_value(groups).unwrap();
+        let [idle, busy]: [GroupInfo; 2] = serde_json::from_value(groups).unwrap();
         assert!(left_to_change(&idle, "", false).is_err());
         assert_eq!(left_to_change(&idle, "", true).ok(), Some(0));
         assert_eq!(left_to_change(&busy, "", false).ok(), Some(1));

@@ -1,6 +1,6 @@
 //! `caucus group rebuild`.
 
-use caucus_http_types::cluster::{Group, ReplicaRebuild};
+use caucus_http_types::cluster::{GroupInfo, ReplicaRebuild};
 
 use super::{fetch, outcome, poll, print_response};
 use crate::client_args::ClientArgs;
@@ -28,7 +28,7 @@ pub struct RebuildArgs {
 
 pub(super) async fn run(args: RebuildArgs, target: &ClientArgs) -> Result<(), Fatal> {
     let path = format!("/v1/groups/{}", args.group);
-    let replica_id = |group: &Group| {
+    let replica_id = |group: &GroupInfo| {
         let found = group.replicas.iter().find(|it| it.node == args.node);
         found.map(|it| it.replica)
     };
@@ -43,7 +43,7 @@ pub(super) async fn run(args: RebuildArgs, target: &ClientArgs) -> Result<(), Fa
     if !args.wait {
         return Ok(());
     }
-    let left = |group: &Group| {
+    let left = |group: &GroupInfo| {
         let is_rebuilt = replica_id(group).is_some_and(|new| Some(new) != old);
         outcome::left_to_change(group, &path, is_rebuilt)
     };

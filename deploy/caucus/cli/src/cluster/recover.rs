@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_http_types::cluster::{
-    Cluster, GroupRecovery, GroupsRecover, Node, NodeRoles, NodeState, Replica, ReplicaRole,
+    Cluster, GroupRecovery, GroupsRecover, NodeInfo, NodeRoles, NodeState, Replica, ReplicaRole,
 };
 use serde_json::Value;
 
@@ -94,7 +94,7 @@ fn selection(plan: &GroupRecovery) -> (&[u32], Vec<(u32, u32, u64)>) {
 /// Counts what the repair has yet to do: the lost nodes that still have replicas, and the voters that the groups lack
 /// and that the remaining nodes can host.
 fn missing(cluster: &Cluster, before: &Cluster, lost_nodes: &[u32]) -> u64 {
-    let is_lost = |it: &&Node| lost_nodes.contains(&it.node);
+    let is_lost = |it: &&NodeInfo| lost_nodes.contains(&it.node);
     let lost = cluster.nodes.iter().filter(is_lost).count();
     let hosts = |has_role: fn(&NodeRoles) -> bool| {
         let nodes = cluster.nodes.iter().filter(|it| !is_lost(it));

@@ -1,6 +1,6 @@
 //! Piped output of the operator commands: short table cells, and a paragraph per problem.
 
-use caucus_http_types::cluster::{Cluster, Group, Node, PlacementGroup, Replica};
+use caucus_http_types::cluster::{Cluster, GroupInfo, NodeInfo, PlacementGroup, Replica};
 use caucus_http_types::rebalance::{
     Applied, Held, PlannedShare, Rebalance, RebalancePlan, ReplicaStep, Step, VnodeMove,
 };
@@ -118,7 +118,7 @@ fn shorten_cluster(cluster: &mut Value) {
 
 /// Shortens one node, group or vnode of a list.
 fn shorten_item(item: &mut Value) {
-    if let Some(replicas) = item.get_mut(field!(Group.replicas)) {
+    if let Some(replicas) = item.get_mut(field!(GroupInfo.replicas)) {
         *replicas = places(replicas);
     }
     // A plan's vnode list is long, so show only its length.
@@ -132,7 +132,7 @@ fn shorten_item(item: &mut Value) {
             item[name] = json!(format!("{:.2}%", share * 100.0));
         }
     }
-    if let Some(roles) = item.get_mut(field!(Node.roles)) {
+    if let Some(roles) = item.get_mut(field!(NodeInfo.roles)) {
         *roles = had(roles);
     }
     // A `skew` column would shift the other columns of `rebalance explain`.

@@ -1,7 +1,7 @@
 //! `caucus group verify`: compares the data of a group's replicas.
 
 use caucus_http_types::cluster::{
-    Consistency, ConsistencyCheck, ConsistencyResult, Group, NodeConsistency,
+    Consistency, ConsistencyCheck, ConsistencyResult, GroupInfo, NodeConsistency,
 };
 use hyper::Method;
 
@@ -37,7 +37,7 @@ pub(super) async fn run(args: VerifyArgs, target: &ClientArgs) -> Result<(), Fat
     let groups: Vec<u32> = match args.group {
         Some(group) => vec![group],
         None => {
-            let listed: Vec<Group> = fetch(target, "/v1/groups").await?;
+            let listed: Vec<GroupInfo> = fetch(target, "/v1/groups").await?;
             let ids = listed.iter().map(|it| it.group);
             std::iter::once(0).chain(ids).collect()
         }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use caucus_http_types::cluster::{Node, NodeState, SafeToStop, StopReservationRequest};
+use caucus_http_types::cluster::{NodeInfo, NodeState, SafeToStop, StopReservationRequest};
 use tokio::time::{Instant, sleep};
 
 use super::client::{HookConnection, send};
@@ -104,7 +104,7 @@ async fn check(endpoints: &Endpoints, node: u32) -> Result<StopCheck, Error> {
     let path = format!("/v1/nodes/{node}/safe-to-stop");
     let (verdict, described) = tokio::join!(
         send::<SafeToStop>(endpoints, get(&path)),
-        send::<Node>(endpoints, get(format!("/v1/nodes/{node}")))
+        send::<NodeInfo>(endpoints, get(format!("/v1/nodes/{node}")))
     );
     let mut verdict = match verdict {
         // A scale-down has removed the node.

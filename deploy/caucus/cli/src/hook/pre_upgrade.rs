@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use caucus_http_types::cluster::{Node, SafeToStop};
+use caucus_http_types::cluster::{NodeInfo, SafeToStop};
 use serde::de::IgnoredAny;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep};
@@ -118,7 +118,7 @@ async fn without_cluster(args: &Args, cause: &str) -> Result<(), Fatal> {
     Ok(())
 }
 
-async fn list_nodes(endpoints: &Endpoints) -> Result<Vec<Node>, Error> {
+async fn list_nodes(endpoints: &Endpoints) -> Result<Vec<NodeInfo>, Error> {
     Ok(cluster_state(endpoints).await?.nodes)
 }
 
@@ -142,7 +142,8 @@ async fn drain(endpoints: &Endpoints, surplus: &[u32]) -> Result<(), Fatal> {
         let request = post(format!("/v1/nodes/{node}/drain"), "");
         change(endpoints, "drain", node, request).await?;
     }
-    let is_pending = |it: &Node| surplus.contains(&it.node) && (it.replicas > 0 || it.in_placement);
+    let is_pending =
+        |it: &NodeInfo| surplus.contains(&it.node) && (it.replicas > 0 || it.in_placement);
     loop {
         match list_nodes(endpoints).await {
             Ok(nodes) if !nodes.iter().any(is_pending) => return Ok(()),

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use caucus_http_types::cluster::{Node, NodeState};
-use caucus_http_types::members::{Member, MemberJoin, Members};
+use caucus_http_types::cluster::{NodeInfo, NodeState};
+use caucus_http_types::members::{Member, MemberJoin, MemberList};
 use serde::de::IgnoredAny;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -21,11 +21,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Announces that this node waits to stop. Returns whether a node is down, and all others wait too.
 pub(super) async fn announce(endpoints: &Endpoints, node: u32) -> Result<bool, Error> {
-    let nodes: Vec<Node> = send(endpoints, get("/v1/nodes")).await?;
+    let nodes: Vec<NodeInfo> = send(endpoints, get("/v1/nodes")).await?;
     if !nodes.iter().any(is_down) {
         return Ok(false);
     }
-    let Members { members } = send(endpoints, get(GROUP)).await?;
+    let MemberList { members } = send(endpoints, get(GROUP)).await?;
     let request = match find(&members, node) {
         Some(member) => post(format!("/v1/leases/{}/keepalive", member.lease), ""),
         None => {
@@ -42,7 +42,7 @@ pub(super) async fn announce(endpoints: &Endpoints, node: u32) -> Result<bool, E
 }
 
 /// A node opens its ports before its storage, and stays silent during a recovery that can take minutes.
-async fn is_any_returning(nodes: &[Node]) -> bool {
+async fn is_any_returning(nodes: &[NodeInfo]) -> bool {
     for node in nodes {
         if is_down(node)
             && let Ok(Ok(_)) =
@@ -54,7 +54,7 @@ async fn is_any_returning(nodes: &[Node]) -> bool {
     false
 }
 
-fn is_down(node: &Node) -> bool {
+fn is_down(node: &NodeInfo) -> bool {
     matches!(node.state, NodeState::Silent | NodeState::Suspect)
 }
 
@@ -62,7 +62,7 @@ fn find(members: &[Member], node: u32) -> Option<&Member> {
     members.iter().find(|member| member.id == node.to_string())
 }
 
-fn are_all_waiting(nodes: &[Node], members: &[Member]) -> bool {
+fn are_all_waiting(nodes: &[NodeInfo], members: &[Member]) -> bool {
     let mut running = nodes.iter().filter(|node| !is_down(node));
     running.all(|node| find(members, node.node).is_some())
 }
@@ -77,10 +77,10 @@ mod tests {
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
         let address = socket.local_addr().unwrap().to_string();
         let nodes = |state: &str| {
-            [Node {
+            [NodeInfo {
                 state: state.into(),
                 peer_address: address.clone(),
-                ..Node::default()
+                ..NodeInfo::default()
             }]
         };
         assert!(!is_any_returning(&nodes("silent")).await);
@@ -102,10 +102,10 @@ mod tests {
             ("unknown", false),
         ] {
             let nodes = [(1, "up"), (2, "up"), (3, state)];
-            let nodes = nodes.map(|(node, state)| Node {
+            let nodes = nodes.map(|(node, state)| NodeInfo {
                 node,
                 state: state.into(),
-                ..Node::default()
+                ..NodeInfo::default()
             });
             assert_eq!(are_all_waiting(&nodes, &members), expected, "{state}");
             assert!(!are_all_waiting(&nodes, &members[..1]), "{state}");

@@ -132,7 +132,7 @@ mod tests {
             (r#"{"value64":"/w=="}"#, "base64:/w=="),
             ("{}", ""),
         ] {
-            let row: caucus_http_types::kv::Record = serde_json::from_str(row).unwrap();
+            let row: caucus_http_types::topics::MessageInfo = serde_json::from_str(row).unwrap();
             let value = data_cell(&row.value, &row.value64);
             assert_eq!(CellFormat::Data.format(&value, 0), shown);
         }

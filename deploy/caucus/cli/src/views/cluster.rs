@@ -2,7 +2,8 @@
 
 use caucus_http_types::activity::NodeName;
 use caucus_http_types::cluster::{
-    Cluster, Group, GroupLeader, Node, NodeRoles, Operated, Replica, ReplicaOfNode, ReplicaRole,
+    Cluster, GroupInfo, GroupLeader, NodeInfo, NodeRoles, Operated, Replica, ReplicaOfNode,
+    ReplicaRole,
 };
 
 use super::health;
@@ -28,7 +29,7 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
     }),
     ("node remove", remove_node),
     ("group list", |v| {
-        v.show(|v, groups: &Vec<Group>| v.screen.table(groups, GROUPS))
+        v.show(|v, groups: &Vec<GroupInfo>| v.screen.table(groups, GROUPS))
     }),
     ("group show", |v| v.show(group)),
     ("group transfer-leader", |v| {
@@ -69,7 +70,7 @@ const FOLLOW_GROUP: &str = "`caucus group show {$group}` shows the progress.";
 pub(super) const FOLLOW_MOVES: &str = "`caucus rebalance` shows the progress.";
 
 struct NamedNode {
-    node: Node,
+    node: NodeInfo,
     name: Option<String>,
 }
 
@@ -117,7 +118,7 @@ const REPLICAS_OF_NODE: &[Column<ReplicaOfNode>] = &[
 ];
 
 /// The placement group has no share of the ring.
-const GROUPS: &[Column<Group>] = &[
+const GROUPS: &[Column<GroupInfo>] = &[
     ("Group", |it| cell(group_name(it.group)), Name),
     ("State", |it| cell(condition(it)), Status),
     ("Leader", |it| cell(it.leader), Name),
@@ -183,12 +184,12 @@ fn overview(v: &mut CommandView<'_>, shown: &WithNames<Cluster>) {
     v.screen.section("Data groups", &cluster.groups, GROUPS);
 }
 
-fn nodes(v: &mut CommandView<'_>, shown: &WithNames<Vec<Node>>) {
+fn nodes(v: &mut CommandView<'_>, shown: &WithNames<Vec<NodeInfo>>) {
     let nodes = Vec::from_iter(shown.response.iter().map(|it| named(it, &shown.names)));
     v.list(&nodes, NODES, "No nodes have joined.");
 }
 
-fn node(v: &mut CommandView<'_>, shown: &WithNames<Node>) {
+fn node(v: &mut CommandView<'_>, shown: &WithNames<NodeInfo>) {
     v.screen.fields(&named(&shown.response, &shown.names), NODE);
     v.screen.gap();
     let replicas = shown.response.groups.as_deref().unwrap_or_default();
@@ -199,7 +200,7 @@ fn node(v: &mut CommandView<'_>, shown: &WithNames<Node>) {
     );
 }
 
-fn named(node: &Node, names: &[NodeName]) -> NamedNode {
+fn named(node: &NodeInfo, names: &[NodeName]) -> NamedNode {
     let found = names.iter().find(|it| it.node == node.node);
     NamedNode {
         node: node.clone(),
@@ -221,7 +222,7 @@ fn remove_node(v: &mut CommandView<'_>) {
     }
 }
 
-fn group(v: &mut CommandView<'_>, group: &Group) {
+fn group(v: &mut CommandView<'_>, group: &GroupInfo) {
     v.screen.fields(group, GROUPS);
     v.screen.section("Replicas", &group.replicas, REPLICAS);
 }
@@ -245,7 +246,7 @@ fn remove_group(v: &mut CommandView<'_>) {
 }
 
 /// Returns the most urgent condition of a group.
-fn condition(group: &Group) -> &str {
+fn condition(group: &GroupInfo) -> &str {
     let has_stopped = |it: &Replica| matches!(it.stopped, Some(Some(_)));
     if group.leader.is_none() {
         "no leader"

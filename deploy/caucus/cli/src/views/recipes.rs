@@ -1,12 +1,13 @@
 //! Views of leases, locks, elections, services and topics.
 
-use caucus_http_types::elections::Candidate;
-use caucus_http_types::leases::{Lease, LeaseAlive, LeaseGranted, LeasePage, LeaseWithKeys};
+use caucus_http_types::elections::CandidateInfo;
+use caucus_http_types::leases::{LeaseAlive, LeaseGranted, LeaseInfo, LeasePage, LeaseWithKeys};
 use caucus_http_types::locks::{LockAttempt, LockQueue};
 use caucus_http_types::names::{ElectionNames, LockNames, NameListing, ServiceNames, TopicNames};
 use caucus_http_types::services::{Instance, InstanceCheck, InstanceSnapshot, Instances};
 use caucus_http_types::topics::{
-    Consumer, ConsumerPosition, Consumers, FetchedMessages, Message, Published, Topic, TopicEvent,
+    Consumer, ConsumerPosition, Consumers, FetchedMessages, MessageInfo, PublishedMessages, Topic,
+    TopicEvent,
 };
 
 use super::view::{CommandView, Renderer};
@@ -47,7 +48,7 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
     ("topic ack", |v| v.show(ack)),
 ];
 
-const LEASE: &[Column<Lease>] = &[
+const LEASE: &[Column<LeaseInfo>] = &[
     ("Lease", |it| cell(&it.lease), Name),
     ("TTL", |it| cell(it.ttl), Seconds),
     ("Remaining", |it| cell(it.rest.0), Seconds),
@@ -67,7 +68,7 @@ const OWN_HOLD: &[Column<HoldOutput>] = &[
     ("Key", |it| cell(&it.key), Name),
 ];
 
-const LEADER: &[Column<Candidate>] = &[
+const LEADER: &[Column<CandidateInfo>] = &[
     ("Value", |it| data_cell(&it.value, &it.value64), Data),
     ("Fencing token", |it| cell(it.token), Name),
     ("Lease", |it| cell(&it.lease), Name),
@@ -99,7 +100,7 @@ const INSTANCE: &[Column<Instance>] = &[
 ];
 
 /// A fetch hides its messages from further fetches, so their values are never shortened.
-const MESSAGE: &[Column<Message>] = &[
+const MESSAGE: &[Column<MessageInfo>] = &[
     ("Offset", |it| cell(it.offset), Name),
     ("Age", |it| cell(it.time_ms), Age),
     ("Key", |it| cell(it.key.to_string()), Name),
@@ -181,7 +182,7 @@ fn elect(v: &mut CommandView<'_>) {
     }
 }
 
-fn leader(v: &mut CommandView<'_>, leader: &Candidate) {
+fn leader(v: &mut CommandView<'_>, leader: &CandidateInfo) {
     // A `none` event has no token, and a real token is never 0.
     if leader.token == 0 {
         return v.say("Election {$name} has no leader.");
@@ -238,7 +239,7 @@ fn topics(v: &mut CommandView<'_>) {
     }
 }
 
-fn publish(v: &mut CommandView<'_>, published: &Published) {
+fn publish(v: &mut CommandView<'_>, published: &PublishedMessages) {
     let (topic, first, last) = (v.argument("topic"), published.first, published.last);
     v.say_text(match first == last {
         true => format!("The message was published to {topic} at offset {first}."),
@@ -270,7 +271,7 @@ fn subscribe(v: &mut CommandView<'_>, event: &TopicEvent) {
     v.screen.line(Tone::Normal, &value_text(message));
 }
 
-fn value_text(message: &Message) -> String {
+fn value_text(message: &MessageInfo) -> String {
     Data.format(&data_cell(&message.value, &message.value64), 0)
 }
 

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use caucus_api::limits::PAGE_BYTES_MAX;
 use caucus_http_types::Key;
-use caucus_http_types::topics::{self as shown, Messages, Published, TopicMessage, TopicPublish};
+use caucus_http_types::topics::{
+    self as shown, Messages, PublishedMessages, TopicMessage, TopicPublish,
+};
 use caucus_recipes::topics::{self, MESSAGES_MAX, Message, StartOffset, StoredMessage, TopicPage};
 use http::StatusCode;
 
@@ -37,7 +39,7 @@ fn checked(message: TopicMessage<'_>, body: &Bytes) -> Result<Message, Problem> 
 pub(super) async fn publish_many(
     call: HttpCall<'_>,
     topic: &str,
-) -> Result<Reply<Published>, Problem> {
+) -> Result<Reply<PublishedMessages>, Problem> {
     let body = call.payload.read().await?;
     let requested: TopicPublish<'_> = body::parse(&body)?;
     if !(1..=MESSAGES_MAX).contains(&requested.messages.len()) {
@@ -56,7 +58,7 @@ pub(super) async fn publish_many(
 pub(super) async fn publish_one(
     call: HttpCall<'_>,
     topic: &str,
-) -> Result<Reply<Published>, Problem> {
+) -> Result<Reply<PublishedMessages>, Problem> {
     let content_type = call.content_type()?;
     let body = call.payload.read().await?;
     let value = media::checked(content_type, body.clone())?;
@@ -73,8 +75,8 @@ pub(super) async fn publish_one(
     Ok(shown_publication(&published))
 }
 
-fn shown_publication(published: &topics::Published) -> Reply<Published> {
-    let shown = Published {
+fn shown_publication(published: &topics::Published) -> Reply<PublishedMessages> {
+    let shown = PublishedMessages {
         first: published.first,
         last: published.last,
         revision: published.revision.0,
@@ -110,10 +112,10 @@ pub(super) fn shown_page(call: &HttpCall<'_>, page: &TopicPage, skipped: u64) ->
     Reply::at(call.frontend.highest(), &shown)
 }
 
-pub(super) fn shown_message(stored: &StoredMessage) -> shown::Message {
+pub(super) fn shown_message(stored: &StoredMessage) -> shown::MessageInfo {
     let message = &stored.message;
     let (value, value64, content_type) = value_fields(&message.content_type, &message.value);
-    shown::Message {
+    shown::MessageInfo {
         offset: stored.offset,
         key: match message.key.is_empty() {
             true => Key::default(),

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Group {
+#[schemars(rename = "Group")]
+pub struct GroupInfo {
     pub arc_share: f64,
     /// The membership change in progress.
     pub change: Option<ReplicaChange>,

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Group, Node, Replica};
+use super::{GroupInfo, NodeInfo, Replica};
 use crate::follow::FollowSummary;
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -13,9 +13,9 @@ pub struct Cluster {
     pub epoch: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub follow: Option<FollowSummary>,
-    pub groups: Vec<Group>,
+    pub groups: Vec<GroupInfo>,
     pub level: u32,
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<NodeInfo>,
     pub placement: PlacementGroup,
     pub problems: Vec<ClusterProblem>,
     #[serde(skip_serializing_if = "Option::is_none")]

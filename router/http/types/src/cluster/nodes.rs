@@ -8,7 +8,8 @@ use serde_json::Value;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Node {
+#[schemars(rename = "Node")]
+pub struct NodeInfo {
     pub build_commit: Option<String>,
     pub client_address: String,
     pub disk_bytes: Option<u64>,
@@ -41,7 +42,7 @@ pub struct Node {
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub struct NodeWithReplicas {
-    pub node: Node,
+    pub node: NodeInfo,
 }
 
 impl JsonSchema for NodeWithReplicas {
@@ -50,7 +51,7 @@ impl JsonSchema for NodeWithReplicas {
     }
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        let mut schema = Node::json_schema(generator);
+        let mut schema = NodeInfo::json_schema(generator);
         let fields = schema.ensure_object();
         let groups = generator.subschema_for::<Vec<ReplicaOfNode>>();
         fields["properties"]["groups"] = groups.into();

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use caucus_http_types::batch::{Batch, BatchDone, BatchOperation, BatchResult};
+use caucus_http_types::batch::{BatchDone, BatchOperation, BatchRequest, BatchResult};
 use caucus_http_types::txn::TxnDone;
 use caucus_sdk::BatchRetries;
 use hyper::Method;
@@ -211,7 +211,7 @@ impl Sender {
         Ask::new(Method::POST, "/v1/batch".to_owned())
             .header(CONTENT_TYPE, "application/json")
             .expect("the header is valid")
-            .body(body(&Batch { operations }))
+            .body(body(&BatchRequest { operations }))
             .retry_for(self.retry_timeout)
     }
 }
