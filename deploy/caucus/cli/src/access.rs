@@ -34,7 +34,7 @@ pub enum Auth {
 
 /// `caucus user`.
 #[derive(Debug, Subcommand)]
-pub enum User {
+pub enum UserCommand {
     /// List all users.
     List,
     /// Show a user.
@@ -84,7 +84,7 @@ pub enum User {
 
 /// `caucus role`.
 #[derive(Debug, Subcommand)]
-pub enum Role {
+pub enum RoleCommand {
     /// List all roles.
     List,
     /// Show a role.
@@ -162,7 +162,7 @@ pub struct RoleLimits {
 
 /// `caucus quota`.
 #[derive(Debug, Subcommand)]
-pub enum Quota {
+pub enum QuotaCommand {
     /// List all quotas and their usage.
     List,
     /// Set the quota on a prefix. An omitted limit is removed.
@@ -185,7 +185,7 @@ pub enum Quota {
     },
 }
 
-/// The administrative privilege level that [`Role::Set`] assigns.
+/// The administrative privilege level that [`RoleCommand::Set`] assigns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Duty {
     /// No administrative privileges.
@@ -208,13 +208,15 @@ pub(crate) async fn auth(Targeted(command, target): Targeted<Auth>) -> Result<()
     target.print(&request).await
 }
 
-pub(crate) async fn user(Targeted(command, target): Targeted<User>) -> Result<(), Fatal> {
+pub(crate) async fn user(Targeted(command, target): Targeted<UserCommand>) -> Result<(), Fatal> {
     let path = |name: &str| format!("/v1/users/{}", encoded(name));
     let request = match command {
-        User::List => return print_list(&target, &get("/v1/users"), |it: Users<_>| it.users).await,
-        User::Get { name } => get(path(&name)),
-        User::Delete { name } => delete(path(&name)),
-        User::Set {
+        UserCommand::List => {
+            return print_list(&target, &get("/v1/users"), |it: Users<_>| it.users).await;
+        }
+        UserCommand::Get { name } => get(path(&name)),
+        UserCommand::Delete { name } => delete(path(&name)),
+        UserCommand::Set {
             name,
             roles,
             new_password,
@@ -248,13 +250,15 @@ pub(crate) async fn user(Targeted(command, target): Targeted<User>) -> Result<()
     target.print(&request).await
 }
 
-pub(crate) async fn role(Targeted(command, target): Targeted<Role>) -> Result<(), Fatal> {
+pub(crate) async fn role(Targeted(command, target): Targeted<RoleCommand>) -> Result<(), Fatal> {
     let path = |name: &str| format!("/v1/roles/{}", encoded(name));
     let request = match command {
-        Role::List => return print_list(&target, &get("/v1/roles"), |it: Roles<_>| it.roles).await,
-        Role::Get { name } => get(path(&name)),
-        Role::Delete { name } => delete(path(&name)),
-        Role::Set {
+        RoleCommand::List => {
+            return print_list(&target, &get("/v1/roles"), |it: Roles<_>| it.roles).await;
+        }
+        RoleCommand::Get { name } => get(path(&name)),
+        RoleCommand::Delete { name } => delete(path(&name)),
+        RoleCommand::Set {
             name,
             read,
             write,
@@ -316,12 +320,12 @@ impl RoleLimits {
     }
 }
 
-pub(crate) async fn quota(Targeted(command, target): Targeted<Quota>) -> Result<(), Fatal> {
+pub(crate) async fn quota(Targeted(command, target): Targeted<QuotaCommand>) -> Result<(), Fatal> {
     let path = |prefix: &str| format!("/v1/quotas?prefix={}", encoded(key_prefix(prefix)));
     let request = match command {
-        Quota::List => get("/v1/quotas"),
-        Quota::Remove { prefix } => delete(path(&prefix)),
-        Quota::Set {
+        QuotaCommand::List => get("/v1/quotas"),
+        QuotaCommand::Remove { prefix } => delete(path(&prefix)),
+        QuotaCommand::Set {
             prefix,
             keys,
             bytes,

@@ -48,10 +48,10 @@ pub enum OperatorCommand {
     Vnode(Targeted<cluster::Vnode>),
     /// Show each group's share of the ring, or locate a key or a prefix.
     #[command(subcommand)]
-    Ring(Targeted<cluster::Ring>),
+    Ring(Targeted<cluster::RingCommand>),
     /// Show and change routing rules: the part of a key that determines its group.
     #[command(subcommand)]
-    Route(Targeted<cluster::route::Route>),
+    Route(Targeted<cluster::route::RouteCommand>),
     /// Show, plan, pause or resume rebalancing between groups.
     Rebalance(cluster::rebalance::Rebalance),
     /// Split a directory over several groups, or list the split directories.
@@ -72,13 +72,13 @@ pub enum OperatorCommand {
     Auth(Targeted<access::Auth>),
     /// Show and manage users.
     #[command(subcommand)]
-    User(Targeted<access::User>),
+    User(Targeted<access::UserCommand>),
     /// Show and manage roles and their permissions.
     #[command(subcommand)]
-    Role(Targeted<access::Role>),
+    Role(Targeted<access::RoleCommand>),
     /// Show and manage quotas on key prefixes.
     #[command(subcommand)]
-    Quota(Targeted<access::Quota>),
+    Quota(Targeted<access::QuotaCommand>),
 }
 
 /// Runs a command that reads or writes data.

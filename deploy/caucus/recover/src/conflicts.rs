@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use caucus_engine::Error;
 
-use crate::replay::RecoveredGroup;
+use crate::replay::ReplayedGroup;
 use crate::selection::SurvivingReplica;
 
 impl SurvivingReplica {
@@ -30,9 +30,9 @@ impl SurvivingReplica {
 /// Returns the groups to read from the histories that a group recovery has `abandoned`. Those histories win only if they
 /// have the latest write of all groups, so that the choice discards nothing that was written after the recovery.
 pub(crate) fn better_histories(
-    chosen: &BTreeMap<u32, RecoveredGroup>,
-    abandoned: Vec<RecoveredGroup>,
-) -> Result<Vec<RecoveredGroup>, Error> {
+    chosen: &BTreeMap<u32, ReplayedGroup>,
+    abandoned: Vec<ReplayedGroup>,
+) -> Result<Vec<ReplayedGroup>, Error> {
     let Some(latest) = abandoned.iter().map(|it| it.highest).max() else {
         return Ok(abandoned);
     };
@@ -53,7 +53,7 @@ pub(crate) fn better_histories(
 }
 
 /// A compaction counts as a change, because it removes the evidence.
-fn has_changed_after(group: &RecoveredGroup, revision: u64) -> Result<bool, Error> {
+fn has_changed_after(group: &ReplayedGroup, revision: u64) -> Result<bool, Error> {
     let mut has_changed = group.compacted > revision;
     group.changes(revision, &mut |first, record| {
         has_changed |= record.changes.iter().any(|it| first + it.offset > revision);

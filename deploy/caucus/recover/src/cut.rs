@@ -12,7 +12,7 @@ use caucus_ring::{ClusterMap, GroupId, Vnode};
 use caucus_state::VnodeHolding;
 
 use crate::ownership::{KeySources, VnodePiece};
-use crate::replay::RecoveredGroup;
+use crate::replay::ReplayedGroup;
 
 /// A committed transaction that a surviving replica lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +22,7 @@ pub(crate) struct PartialTxn {
     pub(crate) group: u32,
 }
 
-impl RecoveredGroup {
+impl ReplayedGroup {
     /// Returns the revision through which this replica alone proves that it has every change of its group.
     pub(crate) fn resolved(&self) -> u64 {
         let floors = self.undecided().map(|txn| txn.floor);
@@ -41,17 +41,17 @@ impl RecoveredGroup {
 }
 
 /// Returns the revision through which all replicas are complete.
-fn common_revision(groups: &BTreeMap<u32, RecoveredGroup>) -> u64 {
+fn common_revision(groups: &BTreeMap<u32, ReplayedGroup>) -> u64 {
     groups
         .values()
-        .map(RecoveredGroup::resolved)
+        .map(ReplayedGroup::resolved)
         .min()
         .unwrap_or(0)
 }
 
 /// Commits the prepared transactions that another group has committed. The others count as aborted.
 pub(crate) fn complete_transactions(
-    groups: &mut BTreeMap<u32, RecoveredGroup>,
+    groups: &mut BTreeMap<u32, ReplayedGroup>,
 ) -> Result<(), Error> {
     if groups
         .values()
@@ -82,7 +82,7 @@ pub(crate) fn complete_transactions(
 
 /// Compares the transactions of each replica with the other replicas.
 pub(crate) struct TxnAudit<'a> {
-    pub(crate) groups: &'a BTreeMap<u32, RecoveredGroup>,
+    pub(crate) groups: &'a BTreeMap<u32, ReplayedGroup>,
     pub(crate) sources: &'a KeySources,
     pub(crate) map: Option<&'a ClusterMap>,
     /// Whether the operator has accepted the loss of a group.
@@ -192,7 +192,7 @@ impl TxnAudit<'_> {
 /// The commit revision is granted after every Prepare is applied. A replica that has passed that revision in the
 /// committed part of its log therefore has the Prepare, and has committed it unless it is still undecided. That argument
 /// fails for a decision that was never committed, because the participant may have aborted.
-fn has_part(group: &RecoveredGroup, commit: &CrossGroupCommit, is_committed: bool) -> bool {
+fn has_part(group: &ReplayedGroup, commit: &CrossGroupCommit, is_committed: bool) -> bool {
     let revision = commit.revision;
     if group.later_commits.contains(&revision) || group.completed.contains(&revision) {
         return true;

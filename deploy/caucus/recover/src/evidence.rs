@@ -17,7 +17,7 @@ use caucus_state::txn::revision_count;
 use prost::Message;
 
 use crate::error::corrupt;
-use crate::replay::RecoveredGroup;
+use crate::replay::ReplayedGroup;
 
 /// Receives a commit, and the keys that it changed in this group, with their vnodes, if they are known.
 pub(crate) type CommitVisitor<'a> = dyn FnMut(&CrossGroupCommit, &[(Vnode, &[u8])]) + 'a;
@@ -40,7 +40,7 @@ pub(crate) fn writes(command: &Command) -> impl Iterator<Item = (u64, WriteActio
     })
 }
 
-impl RecoveredGroup {
+impl ReplayedGroup {
     /// Visits the known commits above a revision. A commit may be visited several times, and older ones may be too.
     pub(crate) fn commits(&self, after: u64, visit: &mut CommitVisitor<'_>) -> Result<(), Error> {
         for txn in self.published.prepared().all() {

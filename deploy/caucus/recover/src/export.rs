@@ -17,7 +17,7 @@ use prost::Message;
 
 use crate::error::corrupt;
 use crate::plan::OfflineRecovery;
-use crate::replay::RecoveredGroup;
+use crate::replay::ReplayedGroup;
 
 /// The size at which a chunk of the stream is emitted.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -39,7 +39,7 @@ impl OfflineRecovery {
                 .with_lineage(&placement.catalog.accounts(), &placement.map)
                 .append(&mut out);
         }
-        let sources: Vec<(&RecoveredGroup, VnodeRanges)> = (self.source_groups())
+        let sources: Vec<(&ReplayedGroup, VnodeRanges)> = (self.source_groups())
             .map(|group| (group, self.sources.keys(group.id())))
             .collect();
         let (mut scans, mut next) = (Vec::new(), NextRecords::new());
@@ -72,7 +72,7 @@ impl OfflineRecovery {
 
     pub(crate) fn key_range<'a>(
         &self,
-        group: &'a RecoveredGroup,
+        group: &'a ReplayedGroup,
         vnodes: &'a VnodeRanges,
     ) -> KeyRange<'a> {
         KeyRange {
@@ -97,7 +97,7 @@ fn advance(scans: &mut [RangeScan<'_>], index: usize, next: &mut NextRecords) ->
 /// Appends the leases of those vnodes whose empty key is in `vnodes`. Leases have no history, so a key at the cut may
 /// refer to a lease that has ended since. A restore grants such a lease again, with a default TTL.
 fn append_leases(
-    group: &RecoveredGroup,
+    group: &ReplayedGroup,
     vnodes: &VnodeRanges,
     out: &mut BytesMut,
 ) -> Result<(), Error> {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use caucus_ring::{ClusterMap, Vnode, VnodeRanges, VnodeSet};
 use caucus_state::VnodeHolding;
 
-use crate::replay::RecoveredGroup;
+use crate::replay::ReplayedGroup;
 
 /// A key range of one vnode. A vnode that was never split is a single piece.
 pub(crate) struct VnodePiece {
@@ -28,7 +28,7 @@ pub(crate) struct KeySources(Vec<VnodePiece>);
 
 impl KeySources {
     pub(crate) fn choose(
-        groups: &BTreeMap<u32, RecoveredGroup>,
+        groups: &BTreeMap<u32, ReplayedGroup>,
         vnodes: u32,
         map: Option<&ClusterMap>,
     ) -> KeySources {
@@ -90,7 +90,7 @@ impl KeySources {
 
 /// Returns the first key of each piece of a vnode, beginning with the empty key.
 fn piece_starts(
-    groups: &BTreeMap<u32, RecoveredGroup>,
+    groups: &BTreeMap<u32, ReplayedGroup>,
     map: Option<&ClusterMap>,
     vnode: Vnode,
 ) -> BTreeSet<Vec<u8>> {
@@ -111,7 +111,7 @@ fn owner(map: &ClusterMap, vnode: Vnode, key: &[u8]) -> u32 {
 }
 
 fn source(
-    groups: &BTreeMap<u32, RecoveredGroup>,
+    groups: &BTreeMap<u32, ReplayedGroup>,
     vnode: Vnode,
     key: &[u8],
 ) -> Option<(u32, VnodeHolding)> {

@@ -11,7 +11,7 @@ use caucus_state::changes::removed_through;
 use crate::cut::{PartialTxn, TxnAudit, complete_transactions};
 use crate::error::RecoverError;
 use crate::ownership::KeySources;
-use crate::replay::{RecoveredGroup, RecoveredPlacement};
+use crate::replay::{RecoveredPlacement, ReplayedGroup};
 use crate::report::{MissingGroup, RecoveryReport};
 use crate::selection::{CheckProgress, SelectedReplicas, Survivor};
 
@@ -35,7 +35,7 @@ pub struct RecoveryOptions {
 /// A consistent state of a cluster, reconstructed from surviving replicas.
 pub struct OfflineRecovery {
     pub(crate) placement: Option<RecoveredPlacement>,
-    pub(crate) groups: BTreeMap<u32, RecoveredGroup>,
+    pub(crate) groups: BTreeMap<u32, ReplayedGroup>,
     pub(crate) sources: KeySources,
     /// The revision at which the replicas are read; `None` for their latest state.
     pub(crate) cut: Option<u64>,
@@ -62,8 +62,7 @@ impl OfflineRecovery {
             warnings,
         } = SelectedReplicas::load(survivors, scratch, options.set_aside, on_progress)?;
         let causes: String = warnings.iter().map(|why| format!("; {why}")).collect();
-        let ring =
-            |group: &RecoveredGroup| Some(group.published.view().scope.routing.clone()?.ring);
+        let ring = |group: &ReplayedGroup| Some(group.published.view().scope.routing.clone()?.ring);
         let Some(ring) = groups.values().find_map(ring) else {
             return Err(RecoverError::NoData { causes });
         };
@@ -98,7 +97,7 @@ impl OfflineRecovery {
     }
 
     /// Returns the groups that at least one key range is read from.
-    pub(crate) fn source_groups(&self) -> impl Iterator<Item = &RecoveredGroup> {
+    pub(crate) fn source_groups(&self) -> impl Iterator<Item = &ReplayedGroup> {
         let groups = self.groups.values();
         groups.filter(|group| self.sources.holdings(group.id()).next().is_some())
     }
@@ -233,7 +232,7 @@ impl OfflineRecovery {
             .groups
             .values()
             .filter(|group| group.replica.log.start > 0);
-        let logged_from = |group: &RecoveredGroup| {
+        let logged_from = |group: &ReplayedGroup| {
             let first = group.logged_writes().next();
             (
                 first.map_or(group.highest, |(revision, _)| revision),

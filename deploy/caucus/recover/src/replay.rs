@@ -45,7 +45,7 @@ impl RecoveredPlacement {
 }
 
 /// The state of a data group's chosen replica.
-pub(crate) struct RecoveredGroup {
+pub(crate) struct ReplayedGroup {
     pub(crate) replica: SurvivingReplica,
     pub(crate) state: GroupState,
     pub(crate) published: Arc<PublishedState>,
@@ -60,17 +60,17 @@ pub(crate) struct RecoveredGroup {
     committed_prepares: BTreeSet<u64>,
     /// The commit revisions of the cross-group transactions after the committed part.
     pub(crate) later_commits: BTreeSet<u64>,
-    /// The commit revisions of the transactions that [`RecoveredGroup::complete`] has applied.
+    /// The commit revisions of the transactions that [`ReplayedGroup::complete`] has applied.
     pub(crate) completed: BTreeSet<u64>,
 }
 
-impl RecoveredGroup {
+impl ReplayedGroup {
     pub(crate) fn replay(replica: SurvivingReplica, view: StateView) -> Result<Self, Error> {
         let (mut state, published) = GroupState::new();
         let log = replica.log.clone();
         replay_until(&mut state, &view, &replica, log.committed)?;
         let prepared = published.prepared().all();
-        let mut group = RecoveredGroup {
+        let mut group = ReplayedGroup {
             committed_highest: published.view().highest,
             compacted: published.view().compacted,
             committed_prepares: prepared.iter().map(|txn| txn.attempt).collect(),

@@ -10,7 +10,7 @@ use caucus_state::resolved::ResolvedReplicas;
 use serde::Serialize;
 
 use crate::plan::OfflineRecovery;
-use crate::replay::RecoveredGroup;
+use crate::replay::ReplayedGroup;
 use crate::selection::SurvivingReplica;
 
 /// The result of planning a recovery. The field names are those of `caucus recover -o json`.
@@ -191,7 +191,7 @@ impl OfflineRecovery {
     }
 
     /// Returns the revision through which the keys that are read from a group have every acknowledged write.
-    fn complete_through(&self, group: &RecoveredGroup) -> u64 {
+    fn complete_through(&self, group: &ReplayedGroup) -> u64 {
         let mut holdings = self.sources.holdings(group.id());
         if !holdings.any(|holding| matches!(holding, VnodeHolding::Frozen(_))) {
             return self.acknowledged_through(group);
@@ -206,7 +206,7 @@ impl OfflineRecovery {
         self.groups.values().map(acknowledged).min().unwrap_or(0)
     }
 
-    fn acknowledged_through(&self, group: &RecoveredGroup) -> u64 {
+    fn acknowledged_through(&self, group: &ReplayedGroup) -> u64 {
         if !group.replica.has_quorum {
             return group.resolved().max(group.replica.recorded_resolved());
         }

@@ -12,7 +12,7 @@ use caucus_ring::{GroupId, ReplicaId};
 
 use crate::conflicts;
 use crate::overlay::Overlay;
-use crate::replay::{RecoveredGroup, RecoveredPlacement};
+use crate::replay::{RecoveredPlacement, ReplayedGroup};
 
 /// The store of a stopped node.
 #[derive(Clone)]
@@ -67,7 +67,7 @@ impl SurvivingReplica {
 #[derive(Default)]
 pub(crate) struct SelectedReplicas {
     pub(crate) placement: Option<RecoveredPlacement>,
-    pub(crate) groups: BTreeMap<u32, RecoveredGroup>,
+    pub(crate) groups: BTreeMap<u32, ReplayedGroup>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -120,7 +120,7 @@ impl SelectedReplicas {
                     .first_usable(replicas, &mut opener, replay)?
                     .flatten();
             } else if let Some(best) =
-                selected.first_usable(replicas, &mut opener, RecoveredGroup::replay)?
+                selected.first_usable(replicas, &mut opener, ReplayedGroup::replay)?
             {
                 let mut earlier = replicas.clone();
                 earlier.retain(|it| !prefers_set_aside && !it.log.has_diverged);
@@ -129,7 +129,7 @@ impl SelectedReplicas {
                 abandoned.extend(selected.first_usable(
                     &mut earlier,
                     &mut opener,
-                    RecoveredGroup::replay,
+                    ReplayedGroup::replay,
                 )?);
                 selected.groups.insert(group, best);
             }

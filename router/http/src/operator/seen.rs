@@ -111,7 +111,7 @@ fn group(seen: &ObservedCluster, group: &Group, shares: &Shares) -> shown::Group
 }
 
 /// Describes a group's replicas, with their lag.
-pub(super) fn observed_replicas(seen: &ObservedCluster, group: &Group) -> Vec<shown::Replica> {
+pub(super) fn observed_replicas(seen: &ObservedCluster, group: &Group) -> Vec<shown::ReplicaInfo> {
     let mut described = replicas(&seen.map, group);
     for (shown, replica) in described.iter_mut().zip(&group.replicas) {
         shown.behind = Some(seen.behind(group, replica));
@@ -121,10 +121,10 @@ pub(super) fn observed_replicas(seen: &ObservedCluster, group: &Group) -> Vec<sh
 }
 
 /// Describes a group's replicas from the cluster map alone.
-pub(super) fn replicas(map: &ClusterMap, group: &Group) -> Vec<shown::Replica> {
+pub(super) fn replicas(map: &ClusterMap, group: &Group) -> Vec<shown::ReplicaInfo> {
     let replicas = group.replicas.iter().map(|replica| {
         let node = map.node(replica.node);
-        shown::Replica {
+        shown::ReplicaInfo {
             behind: None,
             client_address: node.map(|node| node.client_address.clone()),
             node: replica.node.0,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub use self::routes::*;
 pub use self::splits::*;
 use crate::Key;
-use crate::cluster::Replica;
+use crate::cluster::ReplicaInfo;
 
 /// The load is null if the placement leader does not report it.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -76,7 +76,7 @@ pub struct Home {
     pub range_end: HomeRangeEnd,
     #[serde(flatten)]
     pub range_start: HomeRangeStart,
-    pub replicas: Option<Vec<Replica>>,
+    pub replicas: Option<Vec<ReplicaInfo>>,
     #[serde(flatten)]
     pub routing_key: RoutingKey,
     #[serde(skip_serializing_if = "Option::is_none")]

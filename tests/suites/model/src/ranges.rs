@@ -27,7 +27,7 @@ struct Branch {
 
 /// A transaction that runs `then` if no key in the compared range exists, and `otherwise` if one does.
 #[derive(Clone, Copy, Debug, Default)]
-struct Txn {
+struct RangeTxn {
     compare: KeyBits,
     then: Branch,
     otherwise: Branch,
@@ -36,7 +36,7 @@ struct Txn {
 /// The transactions, the initial keys, the plain writes and the protocol variants.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ranges {
-    txns: [Txn; TXNS],
+    txns: [RangeTxn; TXNS],
     exist: KeyBits,
     /// The keys to put and the keys to delete, once each.
     plain: [KeyBits; WRITES],
@@ -162,7 +162,7 @@ impl Ranges {
     }
 
     /// Returns the branches that a Prepare locks.
-    fn locked_branches(&self, txn: Txn, holds: bool) -> [Branch; 2] {
+    fn locked_branches(&self, txn: RangeTxn, holds: bool) -> [Branch; 2] {
         match self.branches {
             Branches::Both => [txn.then, txn.otherwise],
             Branches::Then => [txn.then; 2],
@@ -423,7 +423,7 @@ const NONE: Branch = Branch {
 };
 
 /// If group 0 is empty, puts key 0 and reads group 1. Otherwise deletes group 1's keys and puts key 1.
-const FIRST: Txn = Txn {
+const FIRST: RangeTxn = RangeTxn {
     compare: 0b0011,
     then: Branch {
         read: 0b1100,
@@ -438,7 +438,7 @@ const FIRST: Txn = Txn {
 };
 
 /// If group 1 is empty, puts key 2 and reads group 0. Otherwise deletes group 0's keys.
-const SECOND: Txn = Txn {
+const SECOND: RangeTxn = RangeTxn {
     compare: 0b1100,
     then: Branch {
         read: 0b0011,
@@ -452,7 +452,7 @@ const SECOND: Txn = Txn {
 };
 
 /// If group 1 is empty, puts key 2. Otherwise deletes group 0's keys. The branches access disjoint keys.
-const APART: Txn = Txn {
+const APART: RangeTxn = RangeTxn {
     compare: 0b1100,
     then: Branch {
         put: 0b0100,

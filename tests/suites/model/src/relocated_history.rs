@@ -45,7 +45,7 @@ struct GroupHistory {
 
 /// The next step of a change that relocates the key.
 #[derive(Clone, Copy, Debug, Hash)]
-pub(crate) enum Step {
+pub(crate) enum RelocationStep {
     Scan,
     CompactDestination,
     Report,
@@ -62,7 +62,7 @@ pub(crate) struct State {
     /// Whether the owner still has older rules, and therefore rejects the router's requests.
     owner_lags: bool,
     /// The key's destination, and the owner's next step.
-    change: Option<(usize, Step)>,
+    change: Option<(usize, RelocationStep)>,
     /// The position of a watch that has passed its start check under the current rules.
     watch: Option<u8>,
     is_skipped: bool,
@@ -76,7 +76,7 @@ pub(crate) enum Action {
     Compact { group: usize, revision: u8 },
     RelocateOtherKeys { group: usize },
     Freeze { destination: usize },
-    Relocate(Step),
+    Relocate(RelocationStep),
     GiveUp,
     InstallRules,
     StartWatch { after: u8 },
@@ -126,23 +126,27 @@ impl RelocatedHistory {
         let Some((destination, step)) = s.change else {
             for group in 0..GROUPS {
                 out.push((Action::RelocateOtherKeys { group }, self.report(s, group)));
-                (n.change, n.watch) = (Some((group, Step::Scan)), None);
+                (n.change, n.watch) = (Some((group, RelocationStep::Scan)), None);
                 out.push((Action::Freeze { destination: group }, n));
             }
             return;
         };
         out.push((Action::GiveUp, s.next_version()));
         match step {
-            Step::Scan if source.deleted != 0 && source.deleted >= source.compacted => return,
-            Step::Scan => n.change = Some((destination, Step::CompactDestination)),
-            Step::CompactDestination => {
+            RelocationStep::Scan if source.deleted != 0 && source.deleted >= source.compacted => {
+                return;
+            }
+            RelocationStep::Scan => {
+                n.change = Some((destination, RelocationStep::CompactDestination))
+            }
+            RelocationStep::CompactDestination => {
                 if self.compacts_destination {
                     let compacted = &mut n.groups[destination].compacted;
                     *compacted = source.compacted.max(*compacted);
                 }
-                n.change = Some((destination, Step::Report));
+                n.change = Some((destination, RelocationStep::Report));
             }
-            Step::Report => {
+            RelocationStep::Report => {
                 n = self.report(s, s.owner);
                 n.owner = destination;
             }

@@ -9,7 +9,7 @@ use caucus_planted::{POINTS, Point};
 use caucus_tests::DevCluster;
 use caucus_tests::wait::{Stopwatch, pause, wait_for};
 
-use crate::fail_points::traffic::{self, Traffic};
+use crate::fail_points::traffic::{self, BackgroundTraffic};
 use crate::fail_points::{armed, trigger_line};
 
 /// The timeout for all crashes together.
@@ -45,7 +45,7 @@ fn node_crashes_at_each_fail_point() {
     let (sent, mut wanted): (PendingCrashes, PendingCrashes) =
         all.partition(|at| SNAPSHOT_POINTS.contains(&POINTS[*at].name()));
     let mut cluster = DevCluster::start(traffic::options());
-    let traffic = Traffic::start(&cluster);
+    let traffic = BackgroundTraffic::start(&cluster);
     traffic.await_progress();
     let begun = Stopwatch::start();
     let mut since: [Option<Stopwatch>; 3] = [None; 3];
@@ -96,7 +96,7 @@ fn node_crashes_at_each_fail_point() {
 }
 
 /// Crashes the sender or the receiver of a snapshot.
-fn dies_when_sent(cluster: &mut DevCluster, traffic: &Traffic, at: usize) {
+fn dies_when_sent(cluster: &mut DevCluster, traffic: &BackgroundTraffic, at: usize) {
     let point = &POINTS[at];
     let victims = match point.name() {
         "snapshot-sending" => vec![1, 2],

@@ -8,7 +8,7 @@ use caucus_planted::{POINTS, Point};
 use caucus_tests::DevCluster;
 use caucus_tests::wait::{Stopwatch, pause, wait_until};
 
-use crate::fail_points::traffic::{self, Traffic};
+use crate::fail_points::traffic::{self, BackgroundTraffic};
 use crate::fail_points::{TRIGGER, armed, trigger_line};
 
 /// The timeout for all fail points together.
@@ -49,7 +49,7 @@ fn nodes_stall_or_fail_at_each_fail_point() {
     // With this timeout, a leader that stalls for a second stays leader and reaches the later fail points.
     let options = traffic::options().set("raft.election_timeout_ms_max=1400");
     let mut cluster = DevCluster::start(options.armed(&each.join(",")));
-    let traffic = Traffic::start(&cluster);
+    let traffic = BackgroundTraffic::start(&cluster);
     let begun = Stopwatch::start();
     let (mut since, mut next) = (Stopwatch::start(), 1);
     while !wanted.is_empty() {
@@ -93,7 +93,12 @@ fn nodes_stall_or_fail_at_each_fail_point() {
 }
 
 /// The node's replicas stop, and the other nodes continue without it. The node rejoins after a restart.
-fn fail_and_revive(cluster: &mut DevCluster, point: &Point, node: u32, traffic: &Traffic) {
+fn fail_and_revive(
+    cluster: &mut DevCluster,
+    point: &Point,
+    node: u32,
+    traffic: &BackgroundTraffic,
+) {
     cluster.kill(node);
     cluster.revive_armed(node, Some(&armed(node, point, "fail")));
     cluster.allow_exit(node, caucus_tests::exits::ANY_ERROR);

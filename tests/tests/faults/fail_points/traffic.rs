@@ -76,7 +76,7 @@ impl Clients {
 }
 
 /// All running workloads.
-pub(crate) struct Traffic {
+pub(crate) struct BackgroundTraffic {
     load: WriteLoad,
     stop: Arc<AtomicBool>,
     outcomes: Arc<Mutex<TransferOutcomes>>,
@@ -93,8 +93,8 @@ struct Filling {
     values: AtomicU64,
 }
 
-impl Traffic {
-    pub(crate) fn start(cluster: &DevCluster) -> Traffic {
+impl BackgroundTraffic {
+    pub(crate) fn start(cluster: &DevCluster) -> BackgroundTraffic {
         let addresses: Vec<String> = cluster.nodes().map(|node| cluster.address(node)).collect();
         let mut client = cluster.client(1);
         let old = kv::put(&mut client, "/old/a/key", &json!(1));
@@ -130,7 +130,7 @@ impl Traffic {
         let watchers = addresses
             .iter()
             .map(|address| TransferWatcher::start(address, from + 1, &stop));
-        Traffic {
+        BackgroundTraffic {
             watchers: watchers.collect(),
             load: WriteLoad::start(cluster, WRITERS),
             stop,

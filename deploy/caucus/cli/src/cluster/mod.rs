@@ -38,7 +38,7 @@ use crate::terminal::{self, units};
 use self::health::WaitArgs;
 use self::names::WithNames;
 use self::progress::{MoveProgressBar, copy_progress};
-pub use self::ring::{Ring, Vnode};
+pub use self::ring::{RingCommand, Vnode};
 pub(crate) use self::ring::{ring, vnode};
 
 /// The polling interval while waiting for a long-running operation.

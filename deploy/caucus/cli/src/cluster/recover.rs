@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_http_types::cluster::{
-    Cluster, GroupRecovery, GroupsRecover, NodeInfo, NodeRoles, NodeState, Replica, ReplicaRole,
+    Cluster, GroupRecovery, GroupsRecover, NodeInfo, NodeRoles, NodeState, ReplicaInfo, ReplicaRole,
 };
 use serde_json::Value;
 
@@ -116,8 +116,8 @@ fn missing(cluster: &Cluster, before: &Cluster, lost_nodes: &[u32]) -> u64 {
     (lost + data + placement.saturating_sub(voters(&cluster.placement.replicas))) as u64
 }
 
-fn voters(replicas: &[Replica]) -> usize {
-    let is_voter = |it: &&Replica| it.role == ReplicaRole::Voter;
+fn voters(replicas: &[ReplicaInfo]) -> usize {
+    let is_voter = |it: &&ReplicaInfo| it.role == ReplicaRole::Voter;
     replicas.iter().filter(is_voter).count()
 }
 

@@ -41,7 +41,7 @@ pub enum Vnode {
 
 /// `caucus ring`.
 #[derive(Debug, Subcommand)]
-pub enum Ring {
+pub enum RingCommand {
     /// Show each group's share of the ring and the split directories, the location of a key, or the groups of a prefix.
     Show {
         /// The key whose vnode, group and nodes to show.
@@ -75,7 +75,7 @@ pub(crate) async fn vnode(Targeted(command, target): Targeted<Vnode>) -> Result<
 }
 
 pub(crate) async fn ring(
-    Targeted(Ring::Show { key, prefix }, target): Targeted<Ring>,
+    Targeted(RingCommand::Show { key, prefix }, target): Targeted<RingCommand>,
 ) -> Result<(), Fatal> {
     let query = Query("/v1/ring".to_owned()).with("key", key);
     print(target, query.with("prefix", prefix).0).await

@@ -11,7 +11,7 @@ use crate::targeted::Targeted;
 
 /// `caucus route`.
 #[derive(Debug, Subcommand)]
-pub enum Route {
+pub enum RouteCommand {
     /// List the routing rules. A key without a rule is routed by the first two segments of its directory.
     List,
     /// Set the routing rule of a prefix. The change must not alter the routing of any existing key.
@@ -63,10 +63,10 @@ pub enum Rule {
     Tag,
 }
 
-pub(crate) async fn run(Targeted(command, target): Targeted<Route>) -> Result<(), Fatal> {
+pub(crate) async fn run(Targeted(command, target): Targeted<RouteCommand>) -> Result<(), Fatal> {
     let request = match command {
-        Route::List => get("/v1/routes"),
-        Route::Set {
+        RouteCommand::List => get("/v1/routes"),
+        RouteCommand::Set {
             prefix,
             rule,
             segments,
@@ -80,7 +80,7 @@ pub(crate) async fn run(Targeted(command, target): Targeted<Route>) -> Result<()
             };
             put(change.path(&prefix), body(&RouteSet { rule, segments }))
         }
-        Route::Remove { prefix, change } => delete(change.path(&prefix)),
+        RouteCommand::Remove { prefix, change } => delete(change.path(&prefix)),
     };
     print_response(&target, &request.repeatable()).await
 }

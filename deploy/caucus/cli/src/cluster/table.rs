@@ -1,6 +1,6 @@
 //! Piped output of the operator commands: short table cells, and a paragraph per problem.
 
-use caucus_http_types::cluster::{Cluster, GroupInfo, NodeInfo, PlacementGroup, Replica};
+use caucus_http_types::cluster::{Cluster, GroupInfo, NodeInfo, PlacementGroup, ReplicaInfo};
 use caucus_http_types::rebalance::{
     Applied, Held, PlannedShare, Rebalance, RebalancePlan, ReplicaStep, Step, VnodeMove,
 };
@@ -152,7 +152,7 @@ fn places(replicas: &Value) -> Value {
     };
     replicas
         .iter()
-        .map(|replica| replica[field!(Replica.node)].clone())
+        .map(|replica| replica[field!(ReplicaInfo.node)].clone())
         .collect()
 }
 

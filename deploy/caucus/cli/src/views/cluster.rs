@@ -2,7 +2,7 @@
 
 use caucus_http_types::activity::NodeName;
 use caucus_http_types::cluster::{
-    Cluster, GroupInfo, GroupLeader, NodeInfo, NodeRoles, Operated, Replica, ReplicaOfNode,
+    Cluster, GroupInfo, GroupLeader, NodeInfo, NodeRoles, Operated, ReplicaInfo, ReplicaOfNode,
     ReplicaRole,
 };
 
@@ -135,7 +135,7 @@ const GROUPS: &[Column<GroupInfo>] = &[
     ),
 ];
 
-const REPLICAS: &[Column<Replica>] = &[
+const REPLICAS: &[Column<ReplicaInfo>] = &[
     ("Node", |it| cell(it.node), Name),
     ("Replica", |it| cell(it.replica), Name),
     ("Role", |it| cell(&it.role), Status),
@@ -247,7 +247,7 @@ fn remove_group(v: &mut CommandView<'_>) {
 
 /// Returns the most urgent condition of a group.
 fn condition(group: &GroupInfo) -> &str {
-    let has_stopped = |it: &Replica| matches!(it.stopped, Some(Some(_)));
+    let has_stopped = |it: &ReplicaInfo| matches!(it.stopped, Some(Some(_)));
     if group.leader.is_none() {
         "no leader"
     } else if group.replicas.iter().any(has_stopped) {
@@ -266,7 +266,7 @@ pub(super) fn group_name(id: u32) -> String {
     }
 }
 
-pub(super) fn replica_nodes(replicas: &[Replica]) -> String {
+pub(super) fn replica_nodes(replicas: &[ReplicaInfo]) -> String {
     let mut replicas = Vec::from_iter(replicas);
     replicas.sort_by_key(|it| it.node);
     let nodes = replicas

@@ -12,7 +12,7 @@ pub struct GroupInfo {
     pub change: Option<ReplicaChange>,
     pub group: u32,
     pub leader: Option<u32>,
-    pub replicas: Vec<Replica>,
+    pub replicas: Vec<ReplicaInfo>,
     pub state: GroupState,
     pub vnodes: u32,
 }
@@ -33,7 +33,8 @@ pub struct ReplicaChange {
 // of an optional field only as its first type.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub struct Replica {
+#[schemars(rename = "Replica")]
+pub struct ReplicaInfo {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("type" = ["null", "integer"]))]
     pub behind: Option<Option<u64>>,

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{GroupInfo, NodeInfo, Replica};
+use super::{GroupInfo, NodeInfo, ReplicaInfo};
 use crate::follow::FollowSummary;
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -36,7 +36,7 @@ words! {
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct PlacementGroup {
-    pub replicas: Vec<Replica>,
+    pub replicas: Vec<ReplicaInfo>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -80,7 +80,7 @@ impl StoreModel {
             return; // The coordinator has already decided this attempt.
         }
         let rv = Self::lastv(s, g);
-        s.rec[g][t] = Record {
+        s.rec[g][t] = ModelRecord {
             st: 1,
             att: it.att,
             rv,

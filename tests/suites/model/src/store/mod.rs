@@ -104,7 +104,7 @@ pub(crate) struct StoreGroup {
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
-pub(crate) struct Record {
+pub(crate) struct ModelRecord {
     /// The state: 0 none, 1 prepared, 2 committed.
     st: u8,
     /// The attempt number.
@@ -144,7 +144,7 @@ pub(crate) struct State {
     /// The length of each key's history at the last leader change (variants only).
     stale: [u8; NK],
     /// The record of each transaction in each group.
-    rec: [[Record; NT]; 2],
+    rec: [[ModelRecord; NT]; 2],
     /// Each driver's state, attempt and commit revision. The states are 0 idle, 1 running, 2 revision requested, 3
     /// revision granted and 4 deciding.
     drv: [[u8; 3]; NT],
