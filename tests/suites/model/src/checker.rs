@@ -140,12 +140,7 @@ impl<M: TransitionSystem> BreadthFirstSearch<'_, M> {
             let next = self.layer(&layer);
             let expanded = std::mem::replace(&mut layer, next);
             edges.extend(expanded.into_iter().map(|part| part.edges));
-            if !self
-                .found
-                .lock()
-                .expect("the mutex is not poisoned")
-                .is_empty()
-            {
+            if self.has_violation() {
                 break;
             }
             if self.exceeds_bounds() {
@@ -175,6 +170,11 @@ impl<M: TransitionSystem> BreadthFirstSearch<'_, M> {
         }
     }
 
+    fn has_violation(&self) -> bool {
+        let found = self.found.lock().expect("the mutex is not poisoned");
+        !found.is_empty()
+    }
+
     fn exceeds_bounds(&self) -> bool {
         self.states.load(Ordering::Relaxed) > self.bounds.states
             || self.began.elapsed() > self.bounds.time
@@ -197,7 +197,8 @@ impl<M: TransitionSystem> BreadthFirstSearch<'_, M> {
                     edges: Vec::new(),
                 },
             };
-            while !self.exceeds_bounds() {
+            // A layer with a violation is always completed, because it may also contain the expected violation.
+            while !self.exceeds_bounds() || self.has_violation() {
                 let Some((states, edges)) = work.lock().expect("the mutex is not poisoned").next()
                 else {
                     break;
