@@ -31,7 +31,7 @@ async fn a_large_chunk_fills_several_parts() {
     let made = crate::create(&place, &source, &backup_options(false, None)).await;
     assert_eq!(made.unwrap().backups[0].parts.len(), 3);
     let found = restored(&place, RestorePoint::Latest, None).await;
-    assert_eq!(found.unwrap().len(), count);
+    assert_eq!(found.unwrap().len(), 21);
 }
 
 #[tokio::test]
@@ -49,5 +49,5 @@ async fn an_oversized_part_is_read_up_to_the_size_in_its_manifest() {
     assert!(matches!(refused, Err(Error::Corrupt { .. })));
     backup.bytes = entries.len() as u64;
     let found = crate::part::unpack(&backup, &file, bytes, None);
-    assert_eq!(found.unwrap().len(), 21);
+    assert_eq!(found.unwrap().len(), count);
 }
