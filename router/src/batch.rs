@@ -9,6 +9,7 @@ use bytes::Bytes;
 use caucus_api::shard::{self, Write};
 use caucus_api::{ReplyBody, RequestBody};
 use caucus_ring::{ClusterMap, FormatLevel};
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use prost::Message;
 use tokio::time::Instant;
@@ -99,67 +100,69 @@ impl Router {
             .collect()
     }
 
-    async fn run_turn(
-        &self,
-        ops: &[Prepared],
-        due: &[usize],
-        ticket: &SequenceTicket<'_>,
+    fn run_turn<'a>(
+        &'a self,
+        ops: &'a [Prepared],
+        due: &'a [usize],
+        ticket: &'a SequenceTicket<'a>,
         deadline: Instant,
-        answers: &mut [Option<Result<OpAnswer, Error>>],
-    ) {
-        let now = Instant::now();
-        if now >= deadline {
-            for &at in due {
-                let is_write = matches!(ops[at].body, RequestBody::Write(_));
-                answers[at] = Some(Err(Retry::new(is_write, 0).expired()));
+        answers: &'a mut [Option<Result<OpAnswer, Error>>],
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let now = Instant::now();
+            if now >= deadline {
+                for &at in due {
+                    let is_write = matches!(ops[at].body, RequestBody::Write(_));
+                    answers[at] = Some(Err(Retry::new(is_write, 0).expired()));
+                }
+                return;
             }
-            return;
-        }
-        let firsts = self.send_first(ops, due, now, deadline);
-        let mut again = Vec::new();
-        // The attempts are awaited sequentially. They still run concurrently, and only the awaited response wakes this
-        // task.
-        for (at, first) in firsts {
-            let mut overdue = OverdueAttempt::default();
-            let failed = match first {
-                Err(failed) => failed,
-                Ok((sent, mut pending)) => {
-                    let answer = self.await_attempt(&sent, &mut pending, now, deadline).await;
-                    let is_open = answer.is_err();
-                    match self.judge(&sent, answer, now) {
-                        Ok(reply) => {
-                            answers[at] = Some(answer_of(&ops[at], reply));
-                            continue;
-                        }
-                        Err(error) => {
-                            overdue.record((&sent, pending), is_open, &error);
-                            (Some(sent), error)
+            let firsts = self.send_first(ops, due, now, deadline);
+            let mut again = Vec::new();
+            // The attempts are awaited sequentially. They still run concurrently, and only the awaited response wakes this
+            // task.
+            for (at, first) in firsts {
+                let mut overdue = OverdueAttempt::default();
+                let failed = match first {
+                    Err(failed) => failed,
+                    Ok((sent, mut pending)) => {
+                        let answer = self.await_attempt(&sent, &mut pending, now, deadline).await;
+                        let is_open = answer.is_err();
+                        match self.judge(&sent, answer, now) {
+                            Ok(reply) => {
+                                answers[at] = Some(answer_of(&ops[at], reply));
+                                continue;
+                            }
+                            Err(error) => {
+                                overdue.record((&sent, pending), is_open, &error);
+                                (Some(sent), error)
+                            }
                         }
                     }
-                }
-            };
-            again.push((at, Box::new((failed, overdue))));
-        }
-        let retried = again.into_iter().map(|(at, failed)| async move {
-            let op = &ops[at];
-            let retry = Retry::new(
-                matches!(op.body, RequestBody::Write(_)),
-                ticket.first + at as u64,
-            );
-            let target = RouteTarget::Key(&op.key);
-            let done = self.run_target(target, &op.body, 0, retry, deadline, Some(failed));
-            let reply = done.await.map_err(RequestError::of_key);
-            let answer = match (&reply, &op.body) {
-                (Err(error), RequestBody::Write(encoded)) if error.is_stale_id() => {
-                    self.write_with_new_id(encoded, deadline).await
-                }
-                _ => reply.and_then(|reply| answer_of(op, reply)),
-            };
-            (at, answer)
-        });
-        for (at, answer) in join_all(retried).await {
-            answers[at] = Some(answer);
-        }
+                };
+                again.push((at, Box::new((failed, overdue))));
+            }
+            let retried = again.into_iter().map(|(at, failed)| async move {
+                let op = &ops[at];
+                let retry = Retry::new(
+                    matches!(op.body, RequestBody::Write(_)),
+                    ticket.first + at as u64,
+                );
+                let target = RouteTarget::Key(&op.key);
+                let done = self.run_target(target, &op.body, 0, retry, deadline, Some(failed));
+                let reply = done.await.map_err(RequestError::of_key);
+                let answer = match (&reply, &op.body) {
+                    (Err(error), RequestBody::Write(encoded)) if error.is_stale_id() => {
+                        self.write_with_new_id(encoded, deadline).await
+                    }
+                    _ => reply.and_then(|reply| answer_of(op, reply)),
+                };
+                (at, answer)
+            });
+            for (at, answer) in join_all(retried).await {
+                answers[at] = Some(answer);
+            }
+        })
     }
 
     /// Retries a write with a new request id after its stamp was rejected as too old.

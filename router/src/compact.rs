@@ -11,6 +11,7 @@ use std::time::Duration;
 use caucus_api::holds::HoldCommand;
 use caucus_api::{RequestBody, shard};
 use caucus_ring::{Epoch, GroupId, Revision};
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
@@ -165,20 +166,22 @@ impl Router {
     }
 
     /// Like [`remove_history`](Self::remove_history), but can also break the pins, even in a group that is already that far.
-    async fn discard(
+    fn discard(
         &self,
         revision: Revision,
         breaks_pins: bool,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        let compact = shard::Compact {
-            revision: revision.0,
-            keeps_history: false,
-            breaks_pins,
-        };
-        let mut groups = CompactedGroups::default();
-        self.compact_groups(compact, &mut groups, deadline).await?;
-        groups.result()
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let compact = shard::Compact {
+                revision: revision.0,
+                keeps_history: false,
+                breaks_pins,
+            };
+            let mut groups = CompactedGroups::default();
+            self.compact_groups(compact, &mut groups, deadline).await?;
+            groups.result()
+        })
     }
 
     /// Sends a compaction to the groups that have not received it, and returns whether there were any.

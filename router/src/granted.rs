@@ -8,6 +8,7 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::Leading;
 use caucus_ring::Revision;
 use caucus_sync::atomic::Ordering;
+use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -97,19 +98,21 @@ impl Router {
         }
     }
 
-    async fn call_oracle(&self, deadline: Instant) -> Result<OracleRevision, Error> {
-        let seen = self.highest().0;
-        let last = self.last_granted(deadline).await?;
-        let (node, term) = (last.leader, last.term);
-        self.shared.placement.observe(Leading { node, term });
-        let applied = &self.shared.granted.applied;
-        applied.fetch_max(last.applied_index, Ordering::Relaxed);
-        let was_news = &self.shared.granted.was_news;
-        was_news.store(last.revision > seen, Ordering::Relaxed);
-        // A read at this revision then needs no check that the revision was granted.
-        self.observe_revision(last.revision);
-        let revision = Revision(last.revision);
-        Ok(OracleRevision { revision, term })
+    fn call_oracle(&self, deadline: Instant) -> BoxFuture<'_, Result<OracleRevision, Error>> {
+        Box::pin(async move {
+            let seen = self.highest().0;
+            let last = self.last_granted(deadline).await?;
+            let (node, term) = (last.leader, last.term);
+            self.shared.placement.observe(Leading { node, term });
+            let applied = &self.shared.granted.applied;
+            applied.fetch_max(last.applied_index, Ordering::Relaxed);
+            let was_news = &self.shared.granted.was_news;
+            was_news.store(last.revision > seen, Ordering::Relaxed);
+            // A read at this revision then needs no check that the revision was granted.
+            self.observe_revision(last.revision);
+            let revision = Revision(last.revision);
+            Ok(OracleRevision { revision, term })
+        })
     }
 
     /// Sends one request to the oracle, without any effect on this router's reads.

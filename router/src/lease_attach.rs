@@ -18,6 +18,7 @@ use caucus_api::{
 use caucus_metrics::BackgroundTask;
 use caucus_ring::GroupId;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use prost::Message;
 use tokio::time::Instant;
@@ -52,84 +53,88 @@ pub(crate) struct Reopenings {
 
 impl Router {
     /// Opens the put's lease in the key's group if necessary, and sets the grant and open revisions in the put.
-    pub(crate) async fn open_for_put(
-        &self,
-        key: &Bytes,
-        put: &mut Put,
+    pub(crate) fn open_for_put<'a>(
+        &'a self,
+        key: &'a Bytes,
+        put: &'a mut Put,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        let mut retry = Retry::new(true, put.lease);
-        loop {
-            (put.lease_grant, put.lease_open) = (0, 0);
-            let table = self.serving_table(deadline).await?;
-            let (_, group) = table.map().locate(key);
-            if group == home(&table, put.lease) {
-                return Ok(());
-            }
-            let opened = &self.shared.opened;
-            let names = match opened.get(put.lease, group) {
-                Some(names) => Ok(names),
-                None => self.open(&table, put.lease, key, group, deadline).await,
-            };
-            match names {
-                Ok(names) => {
-                    opened.set(put.lease, group, names);
-                    (put.lease_grant, put.lease_open) = (names.grant, names.open);
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let mut retry = Retry::new(true, put.lease);
+            loop {
+                (put.lease_grant, put.lease_open) = (0, 0);
+                let table = self.serving_table(deadline).await?;
+                let (_, group) = table.map().locate(key);
+                if group == home(&table, put.lease) {
                     return Ok(());
                 }
-                // The key or the lease has moved to another group.
-                Err(failed) => {
-                    let paused = self.pause_for_map(failed, &mut retry, deadline).await;
-                    paused.map_err(not_applied)?;
+                let opened = &self.shared.opened;
+                let names = match opened.get(put.lease, group) {
+                    Some(names) => Ok(names),
+                    None => self.open(&table, put.lease, key, group, deadline).await,
+                };
+                match names {
+                    Ok(names) => {
+                        opened.set(put.lease, group, names);
+                        (put.lease_grant, put.lease_open) = (names.grant, names.open);
+                        return Ok(());
+                    }
+                    // The key or the lease has moved to another group.
+                    Err(failed) => {
+                        let paused = self.pause_for_map(failed, &mut retry, deadline).await;
+                        paused.map_err(not_applied)?;
+                    }
                 }
             }
-        }
+        })
     }
 
     /// Opens the leases of all puts in a transaction. A missing lease is not yet an error, because its put may be in
     /// the branch that is not taken. If the put is executed, its group rejects it for having no open revision.
-    pub(crate) async fn open_for_txn(
-        &self,
-        txn: &mut Txn,
+    pub(crate) fn open_for_txn<'a>(
+        &'a self,
+        txn: &'a mut Txn,
         deadline: Instant,
-    ) -> Result<Openings, Error> {
-        let mut places = Vec::new();
-        for_each_operation(txn, &mut |operation| {
-            if let TxnOp::Place(place) = operation
-                && !place.keep_lease
-                && place.put.as_ref().is_some_and(|put| put.lease != 0)
-            {
-                places.push(place);
-            }
-        });
-        let mut found = Openings::default();
-        if places.len() > 1 {
-            let mut keys = Vec::new();
-            for place in &places {
-                let Some(put) = &place.put else { continue };
-                keys.push((place.key.clone(), put.lease));
-            }
-            found.missing = self.open_concurrently(keys, deadline).boxed().await?;
-        }
-        for place in places {
-            let Some(put) = &mut place.put else { continue };
-            found.leases.insert(put.lease);
-            // A nonzero grant distinguishes this from a lease whose home is the put's group, for which the receiver
-            // would look up the lease elsewhere.
-            let missing = (1, 0);
-            if found.missing.contains(&put.lease) {
-                (put.lease_grant, put.lease_open) = missing;
-                continue;
-            }
-            match self.open_for_put(&place.key, put, deadline).await {
-                Err(error) if error.reason == Reason::LeaseNotFound => {
-                    (put.lease_grant, put.lease_open) = missing;
-                    found.missing.insert(put.lease);
+    ) -> BoxFuture<'a, Result<Openings, Error>> {
+        Box::pin(async move {
+            let mut places = Vec::new();
+            for_each_operation(txn, &mut |operation| {
+                if let TxnOp::Place(place) = operation
+                    && !place.keep_lease
+                    && place.put.as_ref().is_some_and(|put| put.lease != 0)
+                {
+                    places.push(place);
                 }
-                result => result?,
+            });
+            let mut found = Openings::default();
+            if places.len() > 1 {
+                let mut keys = Vec::new();
+                for place in &places {
+                    let Some(put) = &place.put else { continue };
+                    keys.push((place.key.clone(), put.lease));
+                }
+                found.missing = self.open_concurrently(keys, deadline).boxed().await?;
             }
-        }
-        Ok(found)
+            for place in places {
+                let Some(put) = &mut place.put else { continue };
+                found.leases.insert(put.lease);
+                // A nonzero grant distinguishes this from a lease whose home is the put's group, for which the receiver
+                // would look up the lease elsewhere.
+                let missing = (1, 0);
+                if found.missing.contains(&put.lease) {
+                    (put.lease_grant, put.lease_open) = missing;
+                    continue;
+                }
+                match self.open_for_put(&place.key, put, deadline).await {
+                    Err(error) if error.reason == Reason::LeaseNotFound => {
+                        (put.lease_grant, put.lease_open) = missing;
+                        found.missing.insert(put.lease);
+                    }
+                    result => result?,
+                }
+            }
+            Ok(found)
+        })
     }
 
     /// Caches the openings of keys and their leases, and returns the leases that do not exist.
@@ -164,24 +169,26 @@ impl Router {
 
     /// Evicts the cached openings that a group has rejected. Repeated rejections mean that the map lags behind a move, so
     /// the write then backs off until its deadline. They never prove that a lease is missing.
-    pub(crate) async fn prepare_reopening(
-        &self,
-        leases: &BTreeSet<u64>,
-        reopenings: &mut Reopenings,
+    pub(crate) fn prepare_reopening<'a>(
+        &'a self,
+        leases: &'a BTreeSet<u64>,
+        reopenings: &'a mut Reopenings,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        self.shared.opened.forget(leases);
-        reopenings.count += 1;
-        if reopenings.count <= IMMEDIATE_REOPENINGS_MAX {
-            return Ok(());
-        }
-        let seed = leases.first().copied().unwrap_or(0);
-        let retry = reopenings
-            .retry
-            .get_or_insert_with(|| Box::new(Retry::new(true, seed)));
-        let stale = RequestError::Stale { is_unknown: false };
-        let paused = self.pause_for_map(stale, retry, deadline).await;
-        paused.map_err(|error| Error::unavailable("the lease's home is moving", error.outcome))
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.shared.opened.forget(leases);
+            reopenings.count += 1;
+            if reopenings.count <= IMMEDIATE_REOPENINGS_MAX {
+                return Ok(());
+            }
+            let seed = leases.first().copied().unwrap_or(0);
+            let retry = reopenings
+                .retry
+                .get_or_insert_with(|| Box::new(Retry::new(true, seed)));
+            let stale = RequestError::Stale { is_unknown: false };
+            let paused = self.pause_for_map(stale, retry, deadline).await;
+            paused.map_err(|error| Error::unavailable("the lease's home is moving", error.outcome))
+        })
     }
 
     /// Opens a lease in a group. The steps outlive a cancellation, so that only a crash leaves a record to the group's sweep.

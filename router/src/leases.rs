@@ -15,6 +15,7 @@ use caucus_api::shard::{CheckedLease, LeaseCall, LeaseIds, LeaseNow, LeaseStep, 
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, ReplyBody, RequestBody};
 use caucus_ring::{ClusterMap, FormatLevel, GroupId, Revision, Vnode};
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -97,7 +98,7 @@ impl Router {
             && let Some(outage) = self.unavailable_home(derived)
         {
             // The probe is boxed to keep the common future small.
-            Box::pin(self.probe_outage(outage, "lease", deadline)).await?;
+            self.probe_outage(outage, "lease", deadline).await?;
         }
         loop {
             let drawn = chosen.unwrap_or_else(|| self.draw_available());
@@ -204,21 +205,24 @@ impl Router {
     }
 
     /// Sends one call to each home group of `ids`. All calls run to completion, even if one fails.
-    pub(crate) async fn call_homes(
-        &self,
-        ids: &[u64],
+    pub(crate) fn call_homes<'a>(
+        &'a self,
+        ids: &'a [u64],
         call_of: fn(LeaseIds) -> Call,
         deadline: Instant,
-    ) -> Result<Vec<LeaseNow>, crate::Error> {
-        let table = self.serving_table(deadline).await?;
-        let mut homes: BTreeMap<GroupId, Vec<u64>> = BTreeMap::new();
-        for id in ids {
-            homes.entry(home(&table, *id)).or_default().push(*id);
-        }
-        let calls = homes.into_iter();
-        let calls = calls.map(|(group, ids)| self.call_in(&table, group, ids, call_of, deadline));
-        let found: Result<Vec<_>, _> = join_all(calls).await.into_iter().collect();
-        found.map(|found| found.concat())
+    ) -> BoxFuture<'a, Result<Vec<LeaseNow>, crate::Error>> {
+        Box::pin(async move {
+            let table = self.serving_table(deadline).await?;
+            let mut homes: BTreeMap<GroupId, Vec<u64>> = BTreeMap::new();
+            for id in ids {
+                homes.entry(home(&table, *id)).or_default().push(*id);
+            }
+            let calls = homes.into_iter();
+            let calls =
+                calls.map(|(group, ids)| self.call_in(&table, group, ids, call_of, deadline));
+            let found: Result<Vec<_>, _> = join_all(calls).await.into_iter().collect();
+            found.map(|found| found.concat())
+        })
     }
 
     /// Sends one call for the leases of one group. The group rejects the whole call if one of them is moving or has moved.
@@ -319,32 +323,34 @@ impl Router {
     }
 
     /// Sends a call to the home of a lease, and returns the group that has responded. Every call must be safe to repeat.
-    async fn call_home(
+    fn call_home(
         &self,
         id: u64,
         call: Call,
         deadline: Instant,
-    ) -> Result<(GroupId, Option<ReplyBody>), crate::Error> {
-        let is_write = matches!(call, Call::Revoke(_) | Call::RevokeChecked(_));
-        // The home skips the duplicate check for a missing lease until an attempt may have been executed.
-        let no_op_mode = match &call {
-            Call::RevokeChecked(lease) if lease.request.is_some() => NoOpMode::Skip,
-            _ => NoOpMode::Execute,
-        };
-        let body = RequestBody::Lease(LeaseCall { call: Some(call) });
-        // A revocation may wait for locks, and a second attempt would only wait for the first.
-        let retry = Retry::new(is_write, id).with_queueing(is_write);
-        let mut retry = retry.with_no_op_mode(no_op_mode);
-        loop {
-            let table = self.serving_table(deadline).await?;
-            let group = home(&table, id);
-            let target = RouteTarget::Group(&table, group);
-            let sent = self.run_target(target, &body, 0, retry.clone(), deadline, None);
-            match sent.await {
-                Ok(reply) => return Ok((group, reply.body)),
-                Err(failed) => self.pause_for_map(failed, &mut retry, deadline).await?,
+    ) -> BoxFuture<'_, Result<(GroupId, Option<ReplyBody>), crate::Error>> {
+        Box::pin(async move {
+            let is_write = matches!(call, Call::Revoke(_) | Call::RevokeChecked(_));
+            // The home skips the duplicate check for a missing lease until an attempt may have been executed.
+            let no_op_mode = match &call {
+                Call::RevokeChecked(lease) if lease.request.is_some() => NoOpMode::Skip,
+                _ => NoOpMode::Execute,
+            };
+            let body = RequestBody::Lease(LeaseCall { call: Some(call) });
+            // A revocation may wait for locks, and a second attempt would only wait for the first.
+            let retry = Retry::new(is_write, id).with_queueing(is_write);
+            let mut retry = retry.with_no_op_mode(no_op_mode);
+            loop {
+                let table = self.serving_table(deadline).await?;
+                let group = home(&table, id);
+                let target = RouteTarget::Group(&table, group);
+                let sent = self.run_target(target, &body, 0, retry.clone(), deadline, None);
+                match sent.await {
+                    Ok(reply) => return Ok((group, reply.body)),
+                    Err(failed) => self.pause_for_map(failed, &mut retry, deadline).await?,
+                }
             }
-        }
+        })
     }
 }
 

@@ -25,6 +25,7 @@ use std::time::Duration;
 use caucus_api::shard::{Reply, Request, Resolve, Span};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_ring::{GroupId, NodeId, Revision, VnodeRanges};
+use futures::future::BoxFuture;
 use futures::future::{join_all, select_ok, try_join_all};
 use tokio::time::{Instant, timeout_at};
 
@@ -221,7 +222,7 @@ impl Router {
             Some(node) => Some((node, deadline)),
             None if is_slow && !left.is_zero() => {
                 let until = deadline - left / FALLBACK_DIVISOR;
-                let leader = Box::pin(self.confirmed_leader(table, group, until)).await;
+                let leader = self.confirmed_leader(table, group, until).await;
                 leader.map(|node| (node, until))
             }
             None => None,
@@ -232,30 +233,32 @@ impl Router {
     }
 
     /// Probes all replicas of a group, which must have some, and returns the one that confirms its leadership.
-    async fn confirmed_leader(
-        &self,
-        table: &Arc<RoutingTable>,
+    fn confirmed_leader<'a>(
+        &'a self,
+        table: &'a Arc<RoutingTable>,
         group: GroupId,
         deadline: Instant,
-    ) -> Option<NodeId> {
-        let mut probes = Vec::new();
-        for node in table.nearest(group) {
-            let sent = Sent {
-                table: table.clone(),
-                group,
-                node,
-                kind: None,
-            };
-            let now = Instant::now();
-            let until = deadline.min(now + self.attempt_timeout(&sent, now) / 2);
-            probes.push(Box::pin(async move {
-                match timeout_at(until, self.still_leads(&sent)).await {
-                    Ok(true) => Ok(node),
-                    Ok(false) | Err(_) => Err(()),
-                }
-            }));
-        }
-        select_ok(probes).await.ok().map(|(node, _)| node)
+    ) -> BoxFuture<'a, Option<NodeId>> {
+        Box::pin(async move {
+            let mut probes = Vec::new();
+            for node in table.nearest(group) {
+                let sent = Sent {
+                    table: table.clone(),
+                    group,
+                    node,
+                    kind: None,
+                };
+                let now = Instant::now();
+                let until = deadline.min(now + self.attempt_timeout(&sent, now) / 2);
+                probes.push(Box::pin(async move {
+                    match timeout_at(until, self.still_leads(&sent)).await {
+                        Ok(true) => Ok(node),
+                        Ok(false) | Err(_) => Err(()),
+                    }
+                }));
+            }
+            select_ok(probes).await.ok().map(|(node, _)| node)
+        })
     }
 
     pub(crate) async fn send_to_replica(

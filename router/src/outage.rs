@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_ring::GroupId;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::route::RoutingTable;
@@ -30,7 +31,8 @@ impl Router {
             return Ok(());
         };
         // The probe is boxed to keep the common future small.
-        Box::pin(self.probe_outage(outage, "idempotency record", deadline)).await
+        self.probe_outage(outage, "idempotency record", deadline)
+            .await
     }
 
     /// Returns the outage of the selected group, if the placement leader reports one.
@@ -50,18 +52,20 @@ impl Router {
     }
 
     /// Fails unless the group responds to a probe. `subject` names the data that the group stores.
-    pub(crate) async fn probe_outage(
-        &self,
+    pub(crate) fn probe_outage<'a>(
+        &'a self,
         outage: GroupOutage,
-        subject: &str,
+        subject: &'a str,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        let limit = (Instant::now() + PROBE_TIMEOUT).max(outage.since + ELECTION_GRACE);
-        let deadline = deadline.min(limit);
-        let probed = self.probe(&outage.table, outage.group, deadline).await;
-        probed.map_err(|group| {
-            let why = format!("the {subject} belongs to group {group}, which is unavailable");
-            Error::unavailable(why, Outcome::NotApplied)
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let limit = (Instant::now() + PROBE_TIMEOUT).max(outage.since + ELECTION_GRACE);
+            let deadline = deadline.min(limit);
+            let probed = self.probe(&outage.table, outage.group, deadline).await;
+            probed.map_err(|group| {
+                let why = format!("the {subject} belongs to group {group}, which is unavailable");
+                Error::unavailable(why, Outcome::NotApplied)
+            })
         })
     }
 }

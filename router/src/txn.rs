@@ -121,7 +121,7 @@ impl Router {
             Some(removal) if pieces::needs_chunks(&whole) => {
                 let refused = whole.map_or(0, |whole| whole.scanned_bytes);
                 // This rare path is boxed to keep the common future small.
-                let mut removed = Box::pin(self.remove_in_pieces(removal, name, next)).await?;
+                let mut removed = self.remove_in_pieces(removal, name, next).await?;
                 removed.scanned_bytes += refused;
                 Ok(removed)
             }
@@ -256,7 +256,7 @@ impl Router {
             // that nothing was applied, and only `txn_whole` can confirm a missing lease of a branch.
             let is_new_map = self.table().map(|table| table.epoch()) != epoch;
             if is_new_map && !retry.is_unknown() && !has_branches(txn) {
-                self.open_for_txn(txn, deadline).boxed().await?;
+                self.open_for_txn(txn, deadline).await?;
             }
         }
     }

@@ -41,7 +41,7 @@ impl Router {
                 && put.lease != 0
             {
                 // This rare path is boxed to keep the common future small.
-                Box::pin(self.open_for_put(&write.key, put, deadline)).await?;
+                self.open_for_put(&write.key, put, deadline).await?;
                 leases.insert(put.lease);
             }
             let reply = self.write_once(&mut write, name, NoOpMode::Execute, deadline);
@@ -54,7 +54,8 @@ impl Router {
             };
             match &reply.body {
                 Some(ReplyBody::Txn(done)) if is_not_open(done) => {
-                    Box::pin(self.prepare_reopening(&leases, &mut reopenings, deadline)).await?;
+                    self.prepare_reopening(&leases, &mut reopenings, deadline)
+                        .await?;
                 }
                 _ => return written(reply),
             }

@@ -17,6 +17,7 @@ use caucus_api::placement::OperationResult;
 use caucus_api::shard::{Txn, TxnDone};
 use caucus_client::PlacementError;
 use caucus_router::{Error, LeaseError, Outcome, Reason, Transacted};
+use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -250,7 +251,7 @@ impl Frontend {
     ) -> Result<AuditAdmission<'_>, Error> {
         let audit = self.audit_log();
         if let Some(audit) = audit {
-            let confirmed = Box::pin(audit.confirm(deadline)).await;
+            let confirmed = audit.confirm(deadline).await;
             confirmed.map_err(|()| not_applied(Reason::AuditFailing))?;
         }
         Ok(AuditAdmission(audit))
@@ -280,7 +281,7 @@ impl Frontend {
     /// Records a completed action that a failing audit log must not prevent. The lines have a budget, as denials do.
     pub async fn record_action(&self, did: &str, lease: Option<u64>) {
         let draft = self.draft(did, || lease.map(|id| id.to_string()).into());
-        Box::pin(self.record_within_budget(draft, "done")).await;
+        self.record_within_budget(draft, "done").await;
     }
 
     /// Records a denied request.
@@ -288,20 +289,26 @@ impl Frontend {
         self.record_within_budget(draft, "denied").await;
     }
 
-    async fn record_within_budget(&self, draft: Option<AuditDraft>, result: &str) {
-        if let Some(AuditDraft(mut line, _)) = draft
-            && let Some(audit) = &self.shared.audit
-        {
-            line["result"] = result.into();
-            subjects::summarize(&mut line);
-            let source = match self.user_name() {
-                Some(user) => DenialSource::User(user.to_owned()),
-                None => DenialSource::Anonymous(self.caller.from.map(|from| from.ip())),
-            };
-            if audit.admit_denial(source, &line) {
-                audit.push_denial(line).await;
+    fn record_within_budget<'a>(
+        &'a self,
+        draft: Option<AuditDraft>,
+        result: &'a str,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Some(AuditDraft(mut line, _)) = draft
+                && let Some(audit) = &self.shared.audit
+            {
+                line["result"] = result.into();
+                subjects::summarize(&mut line);
+                let source = match self.user_name() {
+                    Some(user) => DenialSource::User(user.to_owned()),
+                    None => DenialSource::Anonymous(self.caller.from.map(|from| from.ip())),
+                };
+                if audit.admit_denial(source, &line) {
+                    audit.push_denial(line).await;
+                }
             }
-        }
+        })
     }
 
     /// Records a permission denial.

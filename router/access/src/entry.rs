@@ -10,6 +10,7 @@ use caucus_accounts::Accounts;
 use caucus_client::AuthSnapshot;
 use caucus_router::Denial;
 use caucus_sync::{Backoff, Mutex};
+use futures::future::BoxFuture;
 use http::header::{AUTHORIZATION, COOKIE as COOKIES};
 use http::{HeaderMap, HeaderValue};
 use tokio::time::{Instant, sleep};
@@ -106,34 +107,36 @@ impl Frontend {
         }
         // Boxed, so that the future of a known client stays small.
         let cached_as = is_cached.then_some(shown);
-        Some(Box::pin(self.admit_unknown(headers, peer, version, cached_as)).await)
+        Some(self.admit_unknown(headers, peer, version, cached_as).await)
     }
 
     /// Checks a client's credentials. The connection remembers a user under the header `cached_as`, if that is given.
-    async fn admit_unknown(
-        &self,
-        headers: &HeaderMap,
-        peer: &Peer,
+    fn admit_unknown<'a>(
+        &'a self,
+        headers: &'a HeaderMap,
+        peer: &'a Peer,
         version: u64,
-        cached_as: Option<Option<&HeaderValue>>,
-    ) -> Frontend {
-        let mut principal = self.identify(headers, peer).await;
-        if let Principal::User {
-            name, permissions, ..
-        } = &mut principal
-        {
-            let known = self.shared.auth_cache.now();
-            let found = known.as_ref().and_then(|known| known.permissions_of(name));
-            *permissions = found.map(|found| (version, found));
-        }
-        let is_user = matches!(principal, Principal::User { .. });
-        let admitted = self.acting_as(principal, Some(peer.address));
-        // `version` may be older than the one checked against, which only causes another check.
-        if is_user && let Some(shown) = cached_as {
-            peer.seen
-                .remember(shown.cloned(), version, admitted.caller.clone());
-        }
-        admitted
+        cached_as: Option<Option<&'a HeaderValue>>,
+    ) -> BoxFuture<'a, Frontend> {
+        Box::pin(async move {
+            let mut principal = self.identify(headers, peer).await;
+            if let Principal::User {
+                name, permissions, ..
+            } = &mut principal
+            {
+                let known = self.shared.auth_cache.now();
+                let found = known.as_ref().and_then(|known| known.permissions_of(name));
+                *permissions = found.map(|found| (version, found));
+            }
+            let is_user = matches!(principal, Principal::User { .. });
+            let admitted = self.acting_as(principal, Some(peer.address));
+            // `version` may be older than the one checked against, which only causes another check.
+            if is_user && let Some(shown) = cached_as {
+                peer.seen
+                    .remember(shown.cloned(), version, admitted.caller.clone());
+            }
+            admitted
+        })
     }
 
     async fn identify(&self, headers: &HeaderMap, peer: &Peer) -> Principal {

@@ -65,20 +65,22 @@ impl Frontend {
         if self.refuse_if(FollowerFacts::is_outdated).is_ok() {
             return Ok(());
         }
-        Box::pin(self.wait_for_hand_over(deadline)).await
+        self.wait_for_hand_over(deadline).await
     }
 
-    async fn wait_for_hand_over(&self, deadline: Instant) -> Result<(), Error> {
-        let mut changes = self.shared.auth_cache.subscribe();
-        loop {
-            let Err(error) = self.refuse_if(FollowerFacts::is_outdated) else {
-                return Ok(());
-            };
-            self.check_not_abandoned()?;
-            if timeout_at(deadline, changes.changed()).await.is_err() {
-                return Err(error);
+    fn wait_for_hand_over(&self, deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let mut changes = self.shared.auth_cache.subscribe();
+            loop {
+                let Err(error) = self.refuse_if(FollowerFacts::is_outdated) else {
+                    return Ok(());
+                };
+                self.check_not_abandoned()?;
+                if timeout_at(deadline, changes.changed()).await.is_err() {
+                    return Err(error);
+                }
             }
-        }
+        })
     }
 
     /// Like [`check_current`](Self::check_current), if a transaction has comparisons, with which holders test their locks.

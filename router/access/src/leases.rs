@@ -27,6 +27,7 @@ use caucus_ring::{FormatLevel, Revision};
 use caucus_router::{
     Completion, Denial, Error, Granted, IdempotencyKey, LeaseError, LeaseStatus, Outcome, Reason,
 };
+use futures::future::BoxFuture;
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
 
@@ -200,7 +201,7 @@ impl Frontend {
     async fn renew_admitted(&self, id: u64, deadline: Instant) -> Result<Duration, LeaseError> {
         self.check_primary()?;
         if !self.may_use_all_leases() {
-            Box::pin(self.allow_uses(vec![(id, Use::Renew)], deadline))
+            self.allow_uses(vec![(id, Use::Renew)], deadline)
                 .await?
                 .of(id)?;
         }
@@ -317,7 +318,7 @@ impl Frontend {
         self.enter_upkeep(Upkeep::Release, deadline).await?;
         let mut grant = None;
         if !self.may_use_all_leases() {
-            let checked = Box::pin(self.allow_uses(vec![(id, Use::Revoke)], deadline)).await?;
+            let checked = self.allow_uses(vec![(id, Use::Revoke)], deadline).await?;
             grant = Some(checked.of(id)?);
         }
         self.check_effect(|| StoreEffect::Removes)?;
@@ -372,7 +373,7 @@ impl Frontend {
         match &mut write.action {
             Some(WriteAction::Put(put)) if put.lease != 0 && !self.may_use_all_leases() => {
                 let uses = vec![(put.lease, Use::Attach(vec![write.key.clone()]))];
-                let checked = Box::pin(self.allow_uses(uses, deadline)).await?;
+                let checked = self.allow_uses(uses, deadline).await?;
                 if self.supports(FormatLevel::Release0_5) {
                     checked.bind_put(put);
                 }
@@ -399,7 +400,7 @@ impl Frontend {
         uses.collect(txn);
         let uses = uses.into_list();
         if !uses.is_empty() {
-            let checked = Box::pin(self.allow_uses(uses, deadline)).await?;
+            let checked = self.allow_uses(uses, deadline).await?;
             if self.supports(FormatLevel::Release0_5) {
                 checked.bind_txn(txn);
             }
@@ -408,27 +409,30 @@ impl Frontend {
     }
 
     /// Authorizes the operations on the leases that exist, and returns those leases.
-    async fn allow_uses(
+    fn allow_uses(
         &self,
         uses: Vec<(u64, Use)>,
         deadline: Instant,
-    ) -> Result<CheckedGrants, Error> {
-        let not_applied = |error: Error| crate::not_applied(error.reason);
-        let ids: Vec<u64> = uses.iter().map(|(id, _)| *id).collect();
-        let leases = self.shared.router.leases_by_id(&ids, deadline).await;
-        let leases = leases.map_err(not_applied)?.into_iter();
-        let leases: BTreeMap<u64, LeaseStatus> = leases.map(|lease| (lease.id, lease)).collect();
-        for chunk in uses.chunks(LOOKUPS_MAX) {
-            let mut checks = Vec::with_capacity(chunk.len());
-            for (id, usage) in chunk {
-                if let Some(lease) = leases.get(id) {
-                    checks.push(self.allow_use(lease, usage, deadline));
+    ) -> BoxFuture<'_, Result<CheckedGrants, Error>> {
+        Box::pin(async move {
+            let not_applied = |error: Error| crate::not_applied(error.reason);
+            let ids: Vec<u64> = uses.iter().map(|(id, _)| *id).collect();
+            let leases = self.shared.router.leases_by_id(&ids, deadline).await;
+            let leases = leases.map_err(not_applied)?.into_iter();
+            let leases: BTreeMap<u64, LeaseStatus> =
+                leases.map(|lease| (lease.id, lease)).collect();
+            for chunk in uses.chunks(LOOKUPS_MAX) {
+                let mut checks = Vec::with_capacity(chunk.len());
+                for (id, usage) in chunk {
+                    if let Some(lease) = leases.get(id) {
+                        checks.push(self.allow_use(lease, usage, deadline));
+                    }
                 }
+                try_join_all(checks).await.map_err(not_applied)?;
             }
-            try_join_all(checks).await.map_err(not_applied)?;
-        }
-        let grants = leases.values().map(|lease| (lease.id, lease.grant));
-        Ok(CheckedGrants(grants.collect()))
+            let grants = leases.values().map(|lease| (lease.id, lease.grant));
+            Ok(CheckedGrants(grants.collect()))
+        })
     }
 
     async fn allow_use(

@@ -67,6 +67,7 @@ use caucus_api::shard::Txn;
 pub use caucus_client::AuthCache;
 use caucus_router::{Denial, Error, Outcome, Reason};
 use caucus_tls::LogBudget;
+use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 pub use self::accounts::{AccountChangeError, AccountSelector};
@@ -205,7 +206,7 @@ impl Frontend {
     pub async fn allow(&self, auth_action: AuthAction<'_>, deadline: Instant) -> Result<(), Error> {
         match self.judge(&auth_action) {
             Some(Ok(())) => Ok(()),
-            _ => Box::pin(self.allow_after_refresh(auth_action, deadline)).await,
+            _ => self.allow_after_refresh(auth_action, deadline).await,
         }
     }
 
@@ -260,29 +261,32 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<StepCharge, Error> {
         if !self.is_plainly_allowed(&auth_action) {
-            Box::pin(self.allow_step(auth_action, deadline)).await?;
+            self.allow_step(auth_action, deadline).await?;
         }
         let charge = self
             .admit_step(demand, auth_action.is_write(), deadline)
             .await?;
         // A revocation does not wait for the steps in the cost queues.
         if charge.has_waited {
-            Box::pin(self.allow_step(auth_action, deadline)).await?;
+            self.allow_step(auth_action, deadline).await?;
         }
         Ok(charge)
     }
 
-    async fn allow_step(
-        &self,
-        auth_action: AuthAction<'_>,
+    fn allow_step<'a>(
+        &'a self,
+        auth_action: AuthAction<'a>,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        self.allow(auth_action, deadline).await?;
-        if let AuthAction::Key(Access::Read, _) | AuthAction::Range(Access::Read, ..) = auth_action
-        {
-            self.check_readable()?;
-        }
-        Ok(())
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.allow(auth_action, deadline).await?;
+            if let AuthAction::Key(Access::Read, _) | AuthAction::Range(Access::Read, ..) =
+                auth_action
+            {
+                self.check_readable()?;
+            }
+            Ok(())
+        })
     }
 
     /// Whether the cached accounts allow an action, and hide no keys.
@@ -302,42 +306,44 @@ impl Frontend {
     }
 
     #[cold]
-    async fn allow_after_refresh(
-        &self,
-        auth_action: AuthAction<'_>,
+    fn allow_after_refresh<'a>(
+        &'a self,
+        auth_action: AuthAction<'a>,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        let outcome = match auth_action.is_write() {
-            true => Outcome::NotApplied,
-            false => Outcome::Read,
-        };
-        // A denial costs a request to the placement group, so the rate limit applies first.
-        if let Some(Err(Denial::NoRight(_))) = self.judge(&auth_action)
-            && let Err(error) = self.charge_denial(auth_action.is_write())
-        {
-            self.audit_denial(&auth_action).await;
-            return Err(error);
-        }
-        loop {
-            let is_new = self.shared.auth_cache.refresh(deadline).await;
-            let reason = match self.judge(&auth_action) {
-                Some(Ok(())) => return Ok(()),
-                Some(Err(denial)) => {
-                    self.log_denial(self.principal().name(), &denial);
-                    Reason::Denied(denial)
-                }
-                None if is_new || Instant::now() >= deadline => {
-                    let why = "cannot load permissions: placement group unavailable".to_owned();
-                    Reason::Unavailable(why)
-                }
-                None => {
-                    sleep(std::time::Duration::from_millis(50)).await;
-                    continue;
-                }
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let outcome = match auth_action.is_write() {
+                true => Outcome::NotApplied,
+                false => Outcome::Read,
             };
-            self.audit_denial(&auth_action).await;
-            return Err(Error { reason, outcome });
-        }
+            // A denial costs a request to the placement group, so the rate limit applies first.
+            if let Some(Err(Denial::NoRight(_))) = self.judge(&auth_action)
+                && let Err(error) = self.charge_denial(auth_action.is_write())
+            {
+                self.audit_denial(&auth_action).await;
+                return Err(error);
+            }
+            loop {
+                let is_new = self.shared.auth_cache.refresh(deadline).await;
+                let reason = match self.judge(&auth_action) {
+                    Some(Ok(())) => return Ok(()),
+                    Some(Err(denial)) => {
+                        self.log_denial(self.principal().name(), &denial);
+                        Reason::Denied(denial)
+                    }
+                    None if is_new || Instant::now() >= deadline => {
+                        let why = "cannot load permissions: placement group unavailable".to_owned();
+                        Reason::Unavailable(why)
+                    }
+                    None => {
+                        sleep(std::time::Duration::from_millis(50)).await;
+                        continue;
+                    }
+                };
+                self.audit_denial(&auth_action).await;
+                return Err(Error { reason, outcome });
+            }
+        })
     }
 }
 

@@ -311,69 +311,73 @@ impl PlacementClient {
     }
 
     /// Tries the known leader and then each replica in turn, following redirects.
-    async fn search(
-        &self,
-        request: &Request,
+    fn search<'a>(
+        &'a self,
+        request: &'a Request,
         limit: AttemptLimit,
-        search: &mut LeaderSearch,
-    ) -> Result<PlacementResponseBody, PlacementError> {
-        let request_body = Bytes::from(request.encode_to_vec());
-        loop {
-            let (addrs, mut named, first) = {
-                let known = self.known();
-                (known.addrs.clone(), known.leader.clone(), known.first)
-            };
-            // Limit redirects, so that two replicas that redirect to each other cannot hide the third.
-            let mut detours = addrs.len().max(DETOURS_MIN);
-            let mut foreign = BTreeSet::new();
-            let first = first % addrs.len().max(1);
-            let mut round = addrs.iter().cycle().skip(first).take(addrs.len());
-            while let Some(addr) = named.take().or_else(|| round.next().cloned()) {
-                let addr = &*search.pending_addr.insert(addr);
-                match self.send_once(addr, request_body.clone(), limit).await {
-                    PlacementAttempt::Answer(answer) => {
-                        self.known().leader = search.pending_addr.take();
-                        return Ok(*answer);
-                    }
-                    PlacementAttempt::Final(error) => return Err(error),
-                    PlacementAttempt::NotLeader { leader } => {
-                        search.last = format!("{addr} is not the leader");
-                        if leader.as_ref() == Some(addr) {
-                            self.reconnect_without_map(addr);
+        search: &'a mut LeaderSearch,
+    ) -> BoxFuture<'a, Result<PlacementResponseBody, PlacementError>> {
+        Box::pin(async move {
+            let request_body = Bytes::from(request.encode_to_vec());
+            loop {
+                let (addrs, mut named, first) = {
+                    let known = self.known();
+                    (known.addrs.clone(), known.leader.clone(), known.first)
+                };
+                // Limit redirects, so that two replicas that redirect to each other cannot hide the third.
+                let mut detours = addrs.len().max(DETOURS_MIN);
+                let mut foreign = BTreeSet::new();
+                let first = first % addrs.len().max(1);
+                let mut round = addrs.iter().cycle().skip(first).take(addrs.len());
+                while let Some(addr) = named.take().or_else(|| round.next().cloned()) {
+                    let addr = &*search.pending_addr.insert(addr);
+                    match self.send_once(addr, request_body.clone(), limit).await {
+                        PlacementAttempt::Answer(answer) => {
+                            self.known().leader = search.pending_addr.take();
+                            return Ok(*answer);
                         }
-                        if detours > 0 {
-                            named = leader.filter(|leader| leader != addr);
-                            detours -= 1;
+                        PlacementAttempt::Final(error) => return Err(error),
+                        PlacementAttempt::NotLeader { leader } => {
+                            search.last = format!("{addr} is not the leader");
+                            if leader.as_ref() == Some(addr) {
+                                self.reconnect_without_map(addr);
+                            }
+                            if detours > 0 {
+                                named = leader.filter(|leader| leader != addr);
+                                detours -= 1;
+                            }
+                        }
+                        PlacementAttempt::Retry(reason) if is_repeatable(request) => {
+                            search.last = reason
+                        }
+                        // The attempt may have taken effect.
+                        PlacementAttempt::Retry(last) => {
+                            return Err(PlacementError::Unavailable { last });
+                        }
+                        PlacementAttempt::ForeignCluster(reason) => {
+                            foreign.insert(addr.clone());
+                            search.last = reason;
                         }
                     }
-                    PlacementAttempt::Retry(reason) if is_repeatable(request) => {
-                        search.last = reason
-                    }
-                    // The attempt may have taken effect.
-                    PlacementAttempt::Retry(last) => {
-                        return Err(PlacementError::Unavailable { last });
-                    }
-                    PlacementAttempt::ForeignCluster(reason) => {
-                        foreign.insert(addr.clone());
-                        search.last = reason;
-                    }
+                    // Another request may have found the new leader in the meantime.
+                    let failed = search.pending_addr.take();
+                    self.known()
+                        .leader
+                        .take_if(|it| Some(&*it) == failed.as_ref());
                 }
-                // Another request may have found the new leader in the meantime.
-                let failed = search.pending_addr.take();
-                self.known()
-                    .leader
-                    .take_if(|it| Some(&*it) == failed.as_ref());
+                // A single address may point into another cluster. If most addresses or all seeds do, this node is the one
+                // in the wrong cluster. Addresses from an old map alone prove nothing: another cluster may have taken them.
+                let seeds = &self.shared.seeds;
+                let foreign_seeds = seeds.iter().filter(|seed| foreign.contains(*seed)).count();
+                let all_seeds = !seeds.is_empty() && foreign_seeds == seeds.len();
+                if all_seeds
+                    || (2 * foreign.len() > addrs.len() && 2 * foreign_seeds >= seeds.len())
+                {
+                    return Err(PlacementError::Refused(std::mem::take(&mut search.last)));
+                }
+                sleep(Backoff::jitter(PAUSE)).await;
             }
-            // A single address may point into another cluster. If most addresses or all seeds do, this node is the one
-            // in the wrong cluster. Addresses from an old map alone prove nothing: another cluster may have taken them.
-            let seeds = &self.shared.seeds;
-            let foreign_seeds = seeds.iter().filter(|seed| foreign.contains(*seed)).count();
-            let all_seeds = !seeds.is_empty() && foreign_seeds == seeds.len();
-            if all_seeds || (2 * foreign.len() > addrs.len() && 2 * foreign_seeds >= seeds.len()) {
-                return Err(PlacementError::Refused(std::mem::take(&mut search.last)));
-            }
-            sleep(Backoff::jitter(PAUSE)).await;
-        }
+        })
     }
 
     /// Closes the link to an address that redirects to itself, because it may lead to the wrong node. A node with a map
@@ -384,63 +388,71 @@ impl PlacementClient {
         }
     }
 
-    async fn send_once(
-        &self,
-        addr: &str,
+    fn send_once<'a>(
+        &'a self,
+        addr: &'a str,
         request_body: Bytes,
         limit: AttemptLimit,
-    ) -> PlacementAttempt {
-        let peer = self.shared.peers.peer(addr);
-        if peer.is_silent() {
-            return PlacementAttempt::Retry(peer.timed_out().to_string());
-        }
-        let called = match limit {
-            AttemptLimit::Timeout(limit) if self.shared.seeds.iter().any(|seed| seed == addr) => {
-                peer.call_any_node(Service::Placement, request_body, limit)
-                    .await
+    ) -> BoxFuture<'a, PlacementAttempt> {
+        Box::pin(async move {
+            let peer = self.shared.peers.peer(addr);
+            if peer.is_silent() {
+                return PlacementAttempt::Retry(peer.timed_out().to_string());
             }
-            AttemptLimit::Timeout(limit) => {
-                peer.call(Service::Placement, request_body, limit).await
+            let called = match limit {
+                AttemptLimit::Timeout(limit)
+                    if self.shared.seeds.iter().any(|seed| seed == addr) =>
+                {
+                    peer.call_any_node(Service::Placement, request_body, limit)
+                        .await
+                }
+                AttemptLimit::Timeout(limit) => {
+                    peer.call(Service::Placement, request_body, limit).await
+                }
+                // The box keeps the state of a connection attempt out of the future of every call.
+                AttemptLimit::Caller => Box::pin(self.call_on_own_link(&peer, request_body)).await,
+                AttemptLimit::Silence => {
+                    Box::pin(self.call_until_silent(&peer, request_body)).await
+                }
+            };
+            let answer = match called {
+                Ok(answer) => answer,
+                Err(error) => {
+                    return match peer.refusal().await {
+                        Some(reason) => {
+                            PlacementAttempt::ForeignCluster(format!("{addr}: {reason}"))
+                        }
+                        None => PlacementAttempt::Retry(error.to_string()),
+                    };
+                }
+            };
+            let answer = match Response::decode(answer) {
+                Ok(answer) => answer,
+                Err(error) => {
+                    return PlacementAttempt::Retry(format!(
+                        "failed to decode the response from {addr}: {error}"
+                    ));
+                }
+            };
+            if let Some(reported) = answer.leading {
+                self.observe(reported);
             }
-            // The box keeps the state of a connection attempt out of the future of every call.
-            AttemptLimit::Caller => Box::pin(self.call_on_own_link(&peer, request_body)).await,
-            AttemptLimit::Silence => Box::pin(self.call_until_silent(&peer, request_body)).await,
-        };
-        let answer = match called {
-            Ok(answer) => answer,
-            Err(error) => {
-                return match peer.refusal().await {
-                    Some(reason) => PlacementAttempt::ForeignCluster(format!("{addr}: {reason}")),
-                    None => PlacementAttempt::Retry(error.to_string()),
-                };
+            let error = match answer.body {
+                Some(PlacementResponseBody::Error(error)) => error,
+                Some(answer) => return PlacementAttempt::Answer(Box::new(answer)),
+                None => return PlacementAttempt::Retry(format!("{addr} sent an empty response")),
+            };
+            match error.code() {
+                Code::NotLeader => PlacementAttempt::NotLeader {
+                    leader: Some(error.leader_addr).filter(|leader| !leader.is_empty()),
+                },
+                Code::Refused => PlacementAttempt::Final(PlacementError::Refused(error.message)),
+                Code::Invalid => PlacementAttempt::Final(PlacementError::Invalid(error.message)),
+                Code::Unavailable | Code::Unspecified => {
+                    PlacementAttempt::Retry(format!("{addr}: {}", error.message))
+                }
             }
-        };
-        let answer = match Response::decode(answer) {
-            Ok(answer) => answer,
-            Err(error) => {
-                return PlacementAttempt::Retry(format!(
-                    "failed to decode the response from {addr}: {error}"
-                ));
-            }
-        };
-        if let Some(reported) = answer.leading {
-            self.observe(reported);
-        }
-        let error = match answer.body {
-            Some(PlacementResponseBody::Error(error)) => error,
-            Some(answer) => return PlacementAttempt::Answer(Box::new(answer)),
-            None => return PlacementAttempt::Retry(format!("{addr} sent an empty response")),
-        };
-        match error.code() {
-            Code::NotLeader => PlacementAttempt::NotLeader {
-                leader: Some(error.leader_addr).filter(|leader| !leader.is_empty()),
-            },
-            Code::Refused => PlacementAttempt::Final(PlacementError::Refused(error.message)),
-            Code::Invalid => PlacementAttempt::Final(PlacementError::Invalid(error.message)),
-            Code::Unavailable | Code::Unspecified => {
-                PlacementAttempt::Retry(format!("{addr}: {}", error.message))
-            }
-        }
+        })
     }
 
     async fn call_on_own_link(&self, peer: &Peer, request_body: Bytes) -> Result<Bytes, CallError> {

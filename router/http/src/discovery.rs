@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use caucus_access::Frontend;
 use caucus_accounts::ClusterPrivilege;
+use caucus_http_admin::operator::no_map;
 use caucus_http_types::services::TargetGroup;
 use caucus_recipes::services::probe::{host, is_checkable};
 use caucus_recipes::services::{Instance, RegistryScan, Status};
@@ -14,7 +15,6 @@ use tokio::time::Instant;
 
 use crate::call::{HttpCall, require};
 use crate::openapi::{self, Operation, text, word};
-use crate::operator::no_map;
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};

@@ -12,6 +12,7 @@ use caucus_access::{
     RequestCharge,
 };
 use caucus_accounts::ClusterPrivilege;
+use caucus_http_admin::accounts::Encrypted;
 use caucus_router::Trace;
 use futures::future::{BoxFuture, Either, FutureExt};
 use http::header::{CONNECTION, ORIGIN};
@@ -21,7 +22,6 @@ use hyper::body::Incoming;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::accounts::Encrypted;
 use super::call::{HttpCall, ViewSources};
 use super::cors::AllowedOrigins;
 use super::payload::Payload;
@@ -31,12 +31,13 @@ use super::traces::RequestTracer;
 use super::{
     Hooks, Mounts, ServerOptions, admission, batch, connection_limits, kv, listing, stream, txn,
 };
-use crate::contract::{AbandonedWrites, run_steps};
+use crate::contract::run_steps;
 use crate::handler::Handled;
 use crate::metrics::HttpMetrics;
 use crate::params::{AdmissionWait, Params};
 use crate::query::Query;
 use crate::recipes::config;
+use crate::retries::AbandonedWrites;
 use crate::route::{AUTH, Route, RoutingTable};
 use crate::services::Service;
 use crate::slow::SlowRequestGuard;

@@ -18,10 +18,11 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::json::{self, ObjectWriter};
+use super::media::NDJSON;
 use super::params::impossible;
 use super::problem::{Code, Problem};
 use super::reply;
-use super::stream::{self, NDJSON};
+use super::stream;
 
 /// The keepalive interval, which prevents proxies from closing an idle stream.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);

@@ -5,6 +5,7 @@
 //! selects the history, and a read parameter such as `raw` always selects the key.
 
 use caucus_api::shard::Changes;
+use caucus_http_admin::times::KnownTimes;
 use caucus_http_types::kv::History;
 
 use super::call::HttpCall;
@@ -13,7 +14,6 @@ use super::kv;
 use super::openapi::{self, Operation};
 use super::problem::Problem;
 use super::reply::{self, Answer};
-use super::times::KnownTimes;
 
 /// The maximum number of changes per page.
 const LIMIT_MAX: usize = 1000;

@@ -1,6 +1,5 @@
 //! The parts of a node that the HTTP server calls but does not depend on.
 
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -13,10 +12,7 @@ use hyper::body::Incoming;
 
 use super::reply::Answer;
 use super::traces::Traces;
-use super::{Backups, Problem};
-
-/// Renders the body of `/metrics`.
-pub type MetricsText = Arc<dyn Fn() -> String + Send + Sync>;
+use super::{Backups, MetricsText, Problem};
 
 /// The node's callbacks.
 pub struct Hooks {

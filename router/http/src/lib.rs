@@ -10,26 +10,17 @@
 //! are RFC 9457 problems ([`Problem`]). A rejected request leaves its connection usable, because its body is drained up
 //! to a limit.
 
-mod accounts;
-mod activity;
 mod admission;
-mod backup;
 mod batch;
-mod call;
 mod change;
-mod compact;
 mod connection;
 mod connection_limits;
-mod contract;
 mod cors;
 mod discovery;
 mod dispatcher;
-mod follow;
 mod frames;
-mod handler;
 mod heartbeat;
 mod history;
-mod holds;
 mod hooks;
 mod idle;
 mod kv;
@@ -37,36 +28,32 @@ mod listing;
 mod metrics;
 mod missing_key;
 mod openapi;
-mod operator;
 mod probes;
-mod quotas;
 mod recipes;
+mod retries;
 #[cfg(test)]
 mod round_trip;
 mod route;
 mod serializable;
 mod services;
 mod slow;
-mod standby;
 mod stream;
-mod times;
 pub mod traces;
 mod txn;
-mod undo;
 mod value;
 mod watch;
 
 use caucus_http_message::{
-    body, condition, idempotency, json, key, lease, media, params, payload, problem, query,
-    static_file,
+    body, call, condition, contract, handler, idempotency, json, key, lease, media, params,
+    payload, problem, query, static_file,
 };
 
-pub use backup::Backups;
+pub use call::{Backups, MetricsText};
 pub use caucus_http_message::reply;
 pub use caucus_http_wire::CoalescingStream;
 pub use caucus_router::Error as RouterError;
 pub use connection::{Server, ServerOptions};
-pub use hooks::{Hooks, MetricsText, Mounted, Mounts};
+pub use hooks::{Hooks, Mounted, Mounts};
 pub use problem::{Code, Problem};
 
 pub use self::metrics::describe as describe_metrics;

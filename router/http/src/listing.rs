@@ -47,7 +47,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .query(PARAMS)
             .limit(PAGE_KEYS_MAX, "keys per page")
             .returns::<shown::Page>(200)
-            .returns_as::<ListingLine>(200, super::stream::NDJSON)
+            .returns_as::<ListingLine>(200, super::media::NDJSON)
             .fails(&[Code::Compacted, Code::FutureRevision, Code::InvalidCursor]),
     ]
 }

@@ -3,14 +3,15 @@
 //! An [`Operation`] is the only declaration of a route: the routing table, the metric labels and the OpenAPI document derive
 //! from it. This table needs a row only for a new module.
 
+use caucus_http_admin::{
+    accounts, activity, backup, compact, follow, holds, operator, quotas, standby, times, undo,
+};
+
 use crate::openapi::Operation;
 use crate::recipes::{
     barriers, config, counters, elections, leases, locks, members, services, topics,
 };
-use crate::{
-    accounts, activity, backup, batch, change, compact, discovery, follow, history, holds, kv,
-    listing, openapi, operator, probes, quotas, standby, times, txn, undo, watch,
-};
+use crate::{batch, change, discovery, history, kv, listing, openapi, probes, txn, watch};
 
 /// How the requests of a route count in `GET /v1/traffic`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -21,11 +21,9 @@ use tokio::time::Instant;
 use super::call::HttpCall;
 use super::json;
 use super::listing;
+use super::media::NDJSON;
 use super::problem::Problem;
 use super::reply;
-
-/// The media type of newline-delimited JSON.
-pub(crate) const NDJSON: &str = "application/x-ndjson";
 
 /// Whether NDJSON is the first media type in the `Accept` header.
 pub(crate) fn is_requested(headers: &HeaderMap) -> bool {

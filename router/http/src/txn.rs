@@ -413,6 +413,27 @@ mod tests {
     use crate::round_trip::{items, parsed};
 
     #[test]
+    fn unknown_fields_of_nested_operations_are_named_or_refused() {
+        let operation = operations().remove(0);
+        let shapes = operation.serving.contract.body.expect("a span is open");
+        for (operation, expected) in [
+            (r#"{"put": {"value": {"dry_run": true}}}"#, Some("")),
+            (r#"{"get": {"key": "a", "dry_run": true}}"#, Some("dry_run")),
+            (
+                r#"{"delete": {"dry_run": false, "a\n": 1}}"#,
+                Some("dry_run a?"),
+            ),
+            (r#"{"delete": {"key": "a", "dry_run": true}}"#, None),
+            (r#"{"delete": {"if_value": 0}}"#, None),
+        ] {
+            let body = format!(r#"{{"if": null, "else": [{{"txn": {{"then": [{operation}]}}}}]}}"#);
+            let names = shapes.unknown_fields(body.as_bytes(), true).ok();
+            let names = names.map(|names| names.join(" "));
+            assert_eq!(names.as_deref(), expected, "{operation}");
+        }
+    }
+
+    #[test]
     fn earlier_format_levels_compare_json_as_bytes() {
         let txn = |value: &str| {
             let compares = format!(r#""if": [{{"key": "a", {value}}}]"#);

@@ -15,6 +15,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use caucus_tls::{ClientFiles, root_cause};
+use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
@@ -426,26 +427,28 @@ impl Endpoints {
     }
 
     /// Sends a request and returns the response with its body unread.
-    async fn begin(
-        &self,
+    fn begin<'a>(
+        &'a self,
         index: usize,
-        http_request: &Ask,
+        http_request: &'a Ask,
         limit: Option<Duration>,
-    ) -> Result<Response<Incoming>, EndpointFailure> {
-        let request = self.checked_request(index, http_request, limit)?;
-        let client = self.http_client(http_request.avoids_pool);
-        let answer = client.request(request).await.map_err(|error| {
-            let unsent = error.is_connect();
-            self.no_answer(index, root_cause(&error), unsent)
-        })?;
-        self.liveness.record(index);
-        self.observe_head(index, http_request, answer.headers());
-        if answer.status().is_success() {
-            return Ok(answer);
-        }
-        let (head, body) = answer.into_parts();
-        let body = self.whole(index, body).await?;
-        Err(EndpointFailure::of_response(&head, &body))
+    ) -> BoxFuture<'a, Result<Response<Incoming>, EndpointFailure>> {
+        Box::pin(async move {
+            let request = self.checked_request(index, http_request, limit)?;
+            let client = self.http_client(http_request.avoids_pool);
+            let answer = client.request(request).await.map_err(|error| {
+                let unsent = error.is_connect();
+                self.no_answer(index, root_cause(&error), unsent)
+            })?;
+            self.liveness.record(index);
+            self.observe_head(index, http_request, answer.headers());
+            if answer.status().is_success() {
+                return Ok(answer);
+            }
+            let (head, body) = answer.into_parts();
+            let body = self.whole(index, body).await?;
+            Err(EndpointFailure::of_response(&head, &body))
+        })
     }
 
     async fn whole(&self, index: usize, body: Incoming) -> Result<Bytes, Error> {

@@ -14,6 +14,7 @@ use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_client::{CallError, Pending};
 use caucus_planted as planted;
 use caucus_ring::{Epoch, GroupId, NodeId};
+use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
@@ -158,9 +159,7 @@ impl Router {
                             .map(|it| deadline.min(now + it)),
                     };
                     let answer = match extended {
-                        Some(ends) => {
-                            Box::pin(self.await_slow(&sent, &mut pending, &mut retry, ends)).await
-                        }
+                        Some(ends) => self.await_slow(&sent, &mut pending, &mut retry, ends).await,
                         None => self.await_attempt(&sent, &mut pending, now, deadline).await,
                     };
                     let is_open = answer.is_err();
@@ -329,54 +328,57 @@ impl Router {
     }
 
     /// Updates the leader hint after a failed attempt, backs off if necessary, and returns the node to try next.
-    async fn after_error(
-        &self,
-        target: RouteTarget<'_>,
-        body: &RequestBody,
+    fn after_error<'a>(
+        &'a self,
+        target: RouteTarget<'a>,
+        body: &'a RequestBody,
         sent: Option<Sent>,
         error: AttemptError,
-        retry: &mut Retry,
+        retry: &'a mut Retry,
         deadline: Instant,
-    ) -> Result<Option<NodeId>, RequestError> {
-        let _pause = trace::Pause::begin();
-        self.shared.metrics.retry(error.label());
-        planted::at(planted::ROUTER_RETRYING);
-        let used = sent.as_ref().map(|sent| sent.table.epoch());
-        let next = sent.as_ref().and_then(|sent| learn(sent, &error));
-        let pollers = sent
-            .as_ref()
-            .and_then(|sent| pollers_of(sent, body, &error));
-        let is_unavailable = matches!(error, AttemptError::Failure(Failure::Unavailable { .. }));
-        retry.set_completing(is_completing());
-        let mut step = retry.step(error, Instant::now(), deadline);
-        if is_unavailable && let Some(refusal) = self.shared.following.load_full() {
-            step = retry.refuse_write(step, &refusal);
-        }
-        let is_unknown = retry.is_unknown();
-        let is_gone = match target {
-            RouteTarget::Group(_, group) => self.is_gone(group),
-            RouteTarget::Key(_) => false,
-        };
-        match step {
-            RetryStep::GiveUp(error) => Err(RequestError::Failed(error)),
-            _ if is_gone => Err(RequestError::Stale { is_unknown }),
-            RetryStep::Redirect(leader) => Ok(leader.or(next)),
-            RetryStep::Pause(pause) => {
-                back_off(pause, pollers, retry, deadline).await;
-                Ok(next)
+    ) -> BoxFuture<'a, Result<Option<NodeId>, RequestError>> {
+        Box::pin(async move {
+            let _pause = trace::Pause::begin();
+            self.shared.metrics.retry(error.label());
+            planted::at(planted::ROUTER_RETRYING);
+            let used = sent.as_ref().map(|sent| sent.table.epoch());
+            let next = sent.as_ref().and_then(|sent| learn(sent, &error));
+            let pollers = sent
+                .as_ref()
+                .and_then(|sent| pollers_of(sent, body, &error));
+            let is_unavailable =
+                matches!(error, AttemptError::Failure(Failure::Unavailable { .. }));
+            retry.set_completing(is_completing());
+            let mut step = retry.step(error, Instant::now(), deadline);
+            if is_unavailable && let Some(refusal) = self.shared.following.load_full() {
+                step = retry.refuse_write(step, &refusal);
             }
-            RetryStep::Refresh(epoch, pause) => {
-                match used {
-                    // The error does not name the required epoch.
-                    Some(used) if epoch == Epoch(0) => self.await_newer(used, pause).await,
-                    _ => self.refresh(epoch, pause).await,
+            let is_unknown = retry.is_unknown();
+            let is_gone = match target {
+                RouteTarget::Group(_, group) => self.is_gone(group),
+                RouteTarget::Key(_) => false,
+            };
+            match step {
+                RetryStep::GiveUp(error) => Err(RequestError::Failed(error)),
+                _ if is_gone => Err(RequestError::Stale { is_unknown }),
+                RetryStep::Redirect(leader) => Ok(leader.or(next)),
+                RetryStep::Pause(pause) => {
+                    back_off(pause, pollers, retry, deadline).await;
+                    Ok(next)
                 }
-                match target {
-                    RouteTarget::Key(_) => Ok(None),
-                    RouteTarget::Group(..) => Err(RequestError::Stale { is_unknown }),
+                RetryStep::Refresh(epoch, pause) => {
+                    match used {
+                        // The error does not name the required epoch.
+                        Some(used) if epoch == Epoch(0) => self.await_newer(used, pause).await,
+                        _ => self.refresh(epoch, pause).await,
+                    }
+                    match target {
+                        RouteTarget::Key(_) => Ok(None),
+                        RouteTarget::Group(..) => Err(RequestError::Stale { is_unknown }),
+                    }
                 }
             }
-        }
+        })
     }
 
     /// Returns whether the latest map shows the group as removed, with its data moved to other groups. Keys that were

@@ -13,6 +13,7 @@ use caucus_api::{ReplyBody, RequestBody};
 use caucus_client::{CallError, Pending};
 use caucus_ring::VnodeSet;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
@@ -88,29 +89,31 @@ impl Router {
     /// Waits for a response until `deadline`. A failed node is abandoned after the attempt timeout, as for any other
     /// request: half of that time passes before a probe, and the probe gets the other half. Earlier timeouts extend the
     /// probe's half, because a probe that never finishes would never show its latency.
-    pub(crate) async fn await_slow(
-        &self,
-        sent: &Sent,
-        pending: &mut Pending,
-        retry: &mut Retry,
+    pub(crate) fn await_slow<'a>(
+        &'a self,
+        sent: &'a Sent,
+        pending: &'a mut Pending,
+        retry: &'a mut Retry,
         deadline: Instant,
-    ) -> Result<Result<Reply, CallError>, Elapsed> {
-        let least = self.shared.options.attempt_timeout;
-        let extended = doubled_timeout(retry, least);
-        loop {
-            let probe_at = deadline.min(Instant::now() + least / 2);
-            let response = timeout_at(probe_at, &mut *pending).await;
-            if response.is_ok() || probe_at == deadline {
-                return response;
+    ) -> BoxFuture<'a, Result<Result<Reply, CallError>, Elapsed>> {
+        Box::pin(async move {
+            let least = self.shared.options.attempt_timeout;
+            let extended = doubled_timeout(retry, least);
+            loop {
+                let probe_at = deadline.min(Instant::now() + least / 2);
+                let response = timeout_at(probe_at, &mut *pending).await;
+                if response.is_ok() || probe_at == deadline {
+                    return response;
+                }
+                let limit = extended.max(self.attempt_timeout(sent, probe_at));
+                let ends = deadline.min(probe_at + limit / 2);
+                tokio::select! {
+                    biased;
+                    response = timeout_at(ends, &mut *pending) => return response,
+                    true = Box::pin(self.still_leads(sent)) => retry.leader_confirmed(),
+                }
             }
-            let limit = extended.max(self.attempt_timeout(sent, probe_at));
-            let ends = deadline.min(probe_at + limit / 2);
-            tokio::select! {
-                biased;
-                response = timeout_at(ends, &mut *pending) => return response,
-                true = Box::pin(self.still_leads(sent)) => retry.leader_confirmed(),
-            }
-        }
+        })
     }
 
     /// Whether the node of an attempt confirms its leadership. The caller enforces the deadline.

@@ -3,6 +3,7 @@
 use caucus_api::holds::{HistoryHolds, HoldCommand, HoldRequest, SkippedRevisions};
 use caucus_api::placement::operate::Operation;
 use caucus_ring::{Epoch, FormatLevel, Revision};
+use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::Instant;
 
@@ -64,28 +65,31 @@ impl Router {
     }
 
     /// Sends a command or a query. Also returns the catalog's epoch.
-    pub(crate) async fn call_holds(
+    pub(crate) fn call_holds(
         &self,
         command: Option<HoldCommand>,
         deadline: Instant,
-    ) -> Result<(HistoryHolds, Epoch), Error> {
-        let outcome = match command {
-            Some(_) => Outcome::Unknown,
-            None => Outcome::Read,
-        };
-        let request = HoldRequest { command }.encode_to_vec();
-        let result = self
-            .operate(Operation::Holds(request.into()), deadline)
-            .await;
-        let result = result.map_err(|error| Error::unavailable(error, outcome))?;
-        let state = HistoryHolds::decode(result.holds).map_err(|_| unexpected_reply(outcome))?;
-        match result.refusal.as_str() {
-            "" => Ok((state, Epoch(result.epoch))),
-            "compacted" => Err(Error::compacted(state.removable)),
-            _ => Err(Error {
-                reason: Reason::Invalid(result.detail),
-                outcome: Outcome::NotApplied,
-            }),
-        }
+    ) -> BoxFuture<'_, Result<(HistoryHolds, Epoch), Error>> {
+        Box::pin(async move {
+            let outcome = match command {
+                Some(_) => Outcome::Unknown,
+                None => Outcome::Read,
+            };
+            let request = HoldRequest { command }.encode_to_vec();
+            let result = self
+                .operate(Operation::Holds(request.into()), deadline)
+                .await;
+            let result = result.map_err(|error| Error::unavailable(error, outcome))?;
+            let state =
+                HistoryHolds::decode(result.holds).map_err(|_| unexpected_reply(outcome))?;
+            match result.refusal.as_str() {
+                "" => Ok((state, Epoch(result.epoch))),
+                "compacted" => Err(Error::compacted(state.removable)),
+                _ => Err(Error {
+                    reason: Reason::Invalid(result.detail),
+                    outcome: Outcome::NotApplied,
+                }),
+            }
+        })
     }
 }

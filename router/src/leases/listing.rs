@@ -8,6 +8,7 @@ use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{Attached, AttachedTo, LeaseCall, LeaseIds, LeaseNow, Leases, Unit};
 use caucus_api::{ReplyBody, RequestBody};
 use caucus_ring::{GroupId, Revision, Ring, VnodeSet};
+use futures::future::BoxFuture;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
@@ -85,7 +86,7 @@ impl Router {
             // The lookup of any ID in the vnode waits until a group serves it, and costs less than repeated lists.
             let id = u64::from(vnodes) + u64::from(vnode.0);
             let show = Call::Show(LeaseIds { ids: vec![id] });
-            let (home, _) = Box::pin(self.call_home(id, show, deadline)).await?;
+            let (home, _) = self.call_home(id, show, deadline).await?;
             groups = vec![home];
             table = self.serving_table(deadline).await?;
         }
@@ -126,35 +127,37 @@ impl Router {
     ///
     /// At the lookup of the lease, each key was in one of its groups. The key stays there until that group's next departure.
     /// After a departure, the listing looks the lease up again, and resumes at the first key that some group had not passed.
-    async fn attached_keys(
-        &self,
-        lease: &LeaseStatus,
+    fn attached_keys<'a>(
+        &'a self,
+        lease: &'a LeaseStatus,
         deadline: Instant,
-    ) -> Result<BTreeMap<Bytes, bool>, LeaseError> {
-        let (mut keys, mut mark) = (BTreeMap::new(), lease.mark);
-        let mut starts = Vec::from_iter(lease.groups.iter().map(|it| (*it, Bytes::new())));
-        while let Some(lowest) = starts.iter().map(|(_, start)| start).min().cloned() {
-            let read = |(group, start)| self.page_in(GroupId(group), lease.id, start, deadline);
-            let pages = try_join_all(starts.drain(..).map(read)).await?;
-            let mut has_gap = false;
-            for (group, page) in pages {
-                has_gap |= self.shared.departures.record(group, page.left) > mark;
-                let last = page.keys.last().filter(|_| page.more);
-                starts.extend(last.map(|last| (group.0, successor(&last.key))));
-                keys.extend(page.keys.into_iter().map(|it| (it.key, it.is_frozen)));
+    ) -> BoxFuture<'a, Result<BTreeMap<Bytes, bool>, LeaseError>> {
+        Box::pin(async move {
+            let (mut keys, mut mark) = (BTreeMap::new(), lease.mark);
+            let mut starts = Vec::from_iter(lease.groups.iter().map(|it| (*it, Bytes::new())));
+            while let Some(lowest) = starts.iter().map(|(_, start)| start).min().cloned() {
+                let read = |(group, start)| self.page_in(GroupId(group), lease.id, start, deadline);
+                let pages = try_join_all(starts.drain(..).map(read)).await?;
+                let mut has_gap = false;
+                for (group, page) in pages {
+                    has_gap |= self.shared.departures.record(group, page.left) > mark;
+                    let last = page.keys.last().filter(|_| page.more);
+                    starts.extend(last.map(|last| (group.0, successor(&last.key))));
+                    keys.extend(page.keys.into_iter().map(|it| (it.key, it.is_frozen)));
+                }
+                if has_gap {
+                    let now = match Box::pin(self.lease(lease.id, deadline)).await {
+                        Ok(now) if now.grant == lease.grant => now,
+                        // The lease has ended, so a missed key no longer exists.
+                        Ok(_) | Err(LeaseError::NotFound) => break,
+                        Err(error) => return Err(error),
+                    };
+                    starts = Vec::from_iter(now.groups.iter().map(|it| (*it, lowest.clone())));
+                    mark = now.mark;
+                }
             }
-            if has_gap {
-                let now = match Box::pin(self.lease(lease.id, deadline)).await {
-                    Ok(now) if now.grant == lease.grant => now,
-                    // The lease has ended, so a missed key no longer exists.
-                    Ok(_) | Err(LeaseError::NotFound) => break,
-                    Err(error) => return Err(error),
-                };
-                starts = Vec::from_iter(now.groups.iter().map(|it| (*it, lowest.clone())));
-                mark = now.mark;
-            }
-        }
-        Ok(keys)
+            Ok(keys)
+        })
     }
 
     /// Returns a page of a lease's keys in one group.

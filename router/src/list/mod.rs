@@ -10,6 +10,7 @@ use caucus_api::RequestBody;
 use caucus_api::shard::{self, Reply};
 use caucus_planted as planted;
 use caucus_ring::{Revision, VnodeRanges};
+use futures::future::BoxFuture;
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
@@ -36,35 +37,37 @@ struct PageQuery<'a> {
 
 impl Router {
     /// Performs the read of [`list`](Self::list).
-    async fn list_unshared(
-        &self,
-        listing: &Listing,
+    fn list_unshared<'a>(
+        &'a self,
+        listing: &'a Listing,
         at_least: Revision,
         deadline: Instant,
-    ) -> Result<Page, Error> {
-        if let Some(revision) = listing.revision.filter(|_| !listing.near) {
-            self.check_granted(revision, deadline).await?;
-        }
-        let mut retry = Retry::new(false, listing.start.len() as u64);
-        loop {
-            let result = match &self.table() {
-                None => Err(RequestError::Stale { is_unknown: false }),
-                Some(table) => {
-                    let query = PageQuery {
-                        router: self,
-                        table,
-                        listing,
-                        at_least,
-                        deadline,
-                    };
-                    query.list_groups().await
-                }
-            };
-            match result {
-                Ok(page) => return Ok(page),
-                Err(failed) => self.pause_for_map(failed, &mut retry, deadline).await?,
+    ) -> BoxFuture<'a, Result<Page, Error>> {
+        Box::pin(async move {
+            if let Some(revision) = listing.revision.filter(|_| !listing.near) {
+                self.check_granted(revision, deadline).await?;
             }
-        }
+            let mut retry = Retry::new(false, listing.start.len() as u64);
+            loop {
+                let result = match &self.table() {
+                    None => Err(RequestError::Stale { is_unknown: false }),
+                    Some(table) => {
+                        let query = PageQuery {
+                            router: self,
+                            table,
+                            listing,
+                            at_least,
+                            deadline,
+                        };
+                        query.list_groups().await
+                    }
+                };
+                match result {
+                    Ok(page) => return Ok(page),
+                    Err(failed) => self.pause_for_map(failed, &mut retry, deadline).await?,
+                }
+            }
+        })
     }
 }
 

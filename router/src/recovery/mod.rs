@@ -104,6 +104,6 @@ impl Router {
         groups: &BTreeSet<u32>,
         lost_nodes: &BTreeSet<u32>,
     ) -> Result<RecoveryReport, RecoveryError> {
-        Box::pin(self.execute_recovery(groups, lost_nodes)).await
+        self.execute_recovery(groups, lost_nodes).await
     }
 }

@@ -9,6 +9,7 @@ use caucus_api::recovery::{
     RecoveryStep, ReplicaSurvey,
 };
 use caucus_ring::{FormatLevel, GroupId, NodeId};
+use futures::future::BoxFuture;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
@@ -120,52 +121,54 @@ impl Router {
         Ok(survey)
     }
 
-    pub(super) async fn execute_recovery(
-        &self,
-        named: &BTreeSet<u32>,
-        lost: &BTreeSet<u32>,
-    ) -> Result<RecoveryReport, RecoveryError> {
-        let mut survey = self.first_survey().await?;
-        if named.is_empty() && lost.is_empty() && has_all_quorums(&survey) {
-            let report = self.plan_reconciliation().await?;
-            return self.reconciled(report).await;
-        }
-        let preview = plan(&survey, named)?.report(&survey);
-        if preview.lost_nodes != *lost {
-            return Err(RecoveryError::OtherNodes(preview.lost_nodes));
-        }
-        tracing::warn!(plan = ?preview, "recovering groups that have lost their quorum");
-        let named = preview.groups.iter().map(|it| it.group).collect();
-        survey.start_generation();
-        self.fence_survivors(&survey, lost).await?;
-        // Only the fence has made the survivors' logs final.
-        let survey = self.survey_survivors(&survey, lost).await?;
-        let fenced = plan_after_fence(&survey, &named)?;
-        let set_aside = fenced.set_aside();
-        for it in &set_aside {
-            let step = RecoveryStep::Protect(it.member);
-            self.send_step(&survey, it.member.node, step, STEP_TIMEOUT)
+    pub(super) fn execute_recovery<'a>(
+        &'a self,
+        named: &'a BTreeSet<u32>,
+        lost: &'a BTreeSet<u32>,
+    ) -> BoxFuture<'a, Result<RecoveryReport, RecoveryError>> {
+        Box::pin(async move {
+            let mut survey = self.first_survey().await?;
+            if named.is_empty() && lost.is_empty() && has_all_quorums(&survey) {
+                let report = self.plan_reconciliation().await?;
+                return self.reconciled(report).await;
+            }
+            let preview = plan(&survey, named)?.report(&survey);
+            if preview.lost_nodes != *lost {
+                return Err(RecoveryError::OtherNodes(preview.lost_nodes));
+            }
+            tracing::warn!(plan = ?preview, "recovering groups that have lost their quorum");
+            let named = preview.groups.iter().map(|it| it.group).collect();
+            survey.start_generation();
+            self.fence_survivors(&survey, lost).await?;
+            // Only the fence has made the survivors' logs final.
+            let survey = self.survey_survivors(&survey, lost).await?;
+            let fenced = plan_after_fence(&survey, &named)?;
+            let set_aside = fenced.set_aside();
+            for it in &set_aside {
+                let step = RecoveryStep::Protect(it.member);
+                self.send_step(&survey, it.member.node, step, STEP_TIMEOUT)
+                    .await?;
+            }
+            self.force_data_groups(&fenced, RecoveryStep::Seal).await?;
+            let survey = self.survey_survivors(&survey, lost).await?;
+            let sealed = plan_after_fence(&survey, &named)?;
+            fenced.check_survivors_run(&survey)?;
+            self.update_catalog(&sealed, lost).await?;
+            // Transactions that waited for the oracle have ended by now, and the recovered data groups are still unchanged.
+            let waited = self.granted(Instant::now() + STEP_TIMEOUT).await;
+            waited.map_err(|error| RecoveryError::Interrupted(error.to_string()))?;
+            let mut report = sealed.report(&self.survey_survivors(&survey, lost).await?);
+            report.lost_nodes.clone_from(lost);
+            report.set_aside = set_aside;
+            tracing::warn!(?report, "groups continue from their surviving replicas");
+            self.force_data_groups(&sealed, RecoveryStep::Resume)
                 .await?;
-        }
-        self.force_data_groups(&fenced, RecoveryStep::Seal).await?;
-        let survey = self.survey_survivors(&survey, lost).await?;
-        let sealed = plan_after_fence(&survey, &named)?;
-        fenced.check_survivors_run(&survey)?;
-        self.update_catalog(&sealed, lost).await?;
-        // Transactions that waited for the oracle have ended by now, and the recovered data groups are still unchanged.
-        let waited = self.granted(Instant::now() + STEP_TIMEOUT).await;
-        waited.map_err(|error| RecoveryError::Interrupted(error.to_string()))?;
-        let mut report = sealed.report(&self.survey_survivors(&survey, lost).await?);
-        report.lost_nodes.clone_from(lost);
-        report.set_aside = set_aside;
-        tracing::warn!(?report, "groups continue from their surviving replicas");
-        self.force_data_groups(&sealed, RecoveryStep::Resume)
-            .await?;
-        self.shared.metrics.recovered(report.groups.len());
-        match sealed.restores_all_quorums() {
-            true => self.reconciled(report).await,
-            false => Ok(report),
-        }
+            self.shared.metrics.recovered(report.groups.len());
+            match sealed.restores_all_quorums() {
+                true => self.reconciled(report).await,
+                false => Ok(report),
+            }
+        })
     }
 
     /// Cuts the surveyed nodes off from all others. No node enters the new generation before all have prepared it, so an

@@ -18,6 +18,7 @@ use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, FormatLevel, GroupId, VnodeRanges};
+use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
@@ -71,7 +72,7 @@ impl Router {
         let mut pass = RelationsPass::new(self, false);
         let mut groups = serving_groups(&map);
         groups.retain(|group| only.is_none_or(|only| only == *group));
-        let visited = Box::pin(pass.visit(&groups, &mut Vec::new())).await;
+        let visited = pass.visit(&groups, &mut Vec::new()).await;
         if pass.found.is_empty() {
             visited?;
         }
@@ -185,23 +186,29 @@ impl RelationsPass {
     }
 
     /// Compares all groups with the catalog before any key with its lease, because any group can be the lease's home.
-    async fn visit(&mut self, groups: &[GroupId], visited: &mut Vec<GroupId>) -> Result<(), Error> {
-        let mut remaining = groups.to_vec();
-        remaining.retain(|group| !visited.contains(group));
-        for &group in &remaining {
-            let compared = self.compare_with_catalog(group).await;
-            if !self.is_gone(group) {
-                compared?;
+    fn visit<'a>(
+        &'a mut self,
+        groups: &'a [GroupId],
+        visited: &'a mut Vec<GroupId>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let mut remaining = groups.to_vec();
+            remaining.retain(|group| !visited.contains(group));
+            for &group in &remaining {
+                let compared = self.compare_with_catalog(group).await;
+                if !self.is_gone(group) {
+                    compared?;
+                }
             }
-        }
-        for group in remaining {
-            let examined = self.examine_keys(group).await;
-            if !self.is_gone(group) {
-                examined?;
+            for group in remaining {
+                let examined = self.examine_keys(group).await;
+                if !self.is_gone(group) {
+                    examined?;
+                }
+                visited.push(group);
             }
-            visited.push(group);
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Whether a group was removed. It then has no state left, and its errors do not matter.

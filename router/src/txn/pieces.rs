@@ -20,6 +20,7 @@ use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_sync::Backoff;
+use futures::future::BoxFuture;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -92,59 +93,61 @@ impl Router {
     ///
     /// Fails with [`Reason::Invalid`] before deleting anything if the previous records are requested and too large for
     /// one response. After a transient error, the deletion usually continues.
-    pub(super) async fn remove_in_pieces(
-        &self,
+    pub(super) fn remove_in_pieces<'a>(
+        &'a self,
         removal: LoneRemoval,
         name: Option<IdempotencyKey>,
-        next: DeadlineFn<'_>,
-    ) -> Result<Transacted, Error> {
-        // The user's share comes first, so a user at its limit is not in the node's queue.
-        let permit = async {
-            let own = match DELETION_SHARE.try_with(Arc::clone) {
-                Ok(share) => Some(share.acquire_owned().await?),
-                Err(_) => None,
+        next: DeadlineFn<'a>,
+    ) -> BoxFuture<'a, Result<Transacted, Error>> {
+        Box::pin(async move {
+            // The user's share comes first, so a user at its limit is not in the node's queue.
+            let permit = async {
+                let own = match DELETION_SHARE.try_with(Arc::clone) {
+                    Ok(share) => Some(share.acquire_owned().await?),
+                    Err(_) => None,
+                };
+                let of_node = self.shared.large_deletions.clone().acquire_owned().await;
+                of_node.map(|of_node| (own, of_node))
             };
-            let of_node = self.shared.large_deletions.clone().acquire_owned().await;
-            of_node.map(|of_node| (own, of_node))
-        };
-        let Ok(Ok(permit)) = timeout_at(next(), permit).await else {
-            let why = format!(
-                "this node already runs {LARGE_DELETIONS_MAX} large deletions, or the user's share"
-            );
-            return Err(Error {
-                reason: Reason::Busy(why),
-                // An earlier request with the same key may have started.
-                outcome: name.map_or(Outcome::NotApplied, |_| Outcome::Unknown),
-            });
-        };
-        let progress = Arc::new(Notify::new());
-        self.shared.metrics.large_deletions.increment(1.0);
-        let (caller, mut response) = oneshot::channel();
-        let deletion = LargeDeletion {
-            router: self.clone(),
-            removal,
-            name,
-            progress: progress.clone(),
-            caller: Some(caller),
-            start: None,
-            has_deleted: false,
-            result: Some(Removed::default()),
-            scanned_bytes: 0,
-            _permit: permit,
-        };
-        tokio::spawn(deletion.run());
-        let stopped = |_| Error::unavailable("the node is stopping", Outcome::Unknown);
-        loop {
-            tokio::select! {
-                biased;
-                done = &mut response => return done.map_err(stopped)?,
-                () = sleep_until(next()) => break,
-                () = progress.notified() => {}
+            let Ok(Ok(permit)) = timeout_at(next(), permit).await else {
+                let why = format!(
+                    "this node already runs {LARGE_DELETIONS_MAX} large deletions, or the user's share"
+                );
+                return Err(Error {
+                    reason: Reason::Busy(why),
+                    // An earlier request with the same key may have started.
+                    outcome: name.map_or(Outcome::NotApplied, |_| Outcome::Unknown),
+                });
+            };
+            let progress = Arc::new(Notify::new());
+            self.shared.metrics.large_deletions.increment(1.0);
+            let (caller, mut response) = oneshot::channel();
+            let deletion = LargeDeletion {
+                router: self.clone(),
+                removal,
+                name,
+                progress: progress.clone(),
+                caller: Some(caller),
+                start: None,
+                has_deleted: false,
+                result: Some(Removed::default()),
+                scanned_bytes: 0,
+                _permit: permit,
+            };
+            tokio::spawn(deletion.run());
+            let stopped = |_| Error::unavailable("the node is stopping", Outcome::Unknown);
+            loop {
+                tokio::select! {
+                    biased;
+                    done = &mut response => return done.map_err(stopped)?,
+                    () = sleep_until(next()) => break,
+                    () = progress.notified() => {}
+                }
             }
-        }
-        Err(Error {
-            reason: Reason::Deadline,
-            outcome: Outcome::Unknown,
+            Err(Error {
+                reason: Reason::Deadline,
+                outcome: Outcome::Unknown,
+            })
         })
     }
 }

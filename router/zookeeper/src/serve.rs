@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use caucus_access::{Frontend, Peer};
 use caucus_tls::{ClientAcceptor, Stream};
+use futures::future::BoxFuture;
 use metrics::Gauge;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -83,10 +84,17 @@ impl Server {
     }
 
     /// Authenticates a client and serves its connection until the connection ends or `cut` is cancelled.
-    pub async fn serve_connection(&self, stream: Stream, peer: Peer, cut: CancellationToken) {
-        let tree = &self.0;
-        let visitor = tree.frontend.admit(&Default::default(), &peer).await;
-        let visitor = visitor.unwrap_or_else(|| tree.frontend.clone());
-        connection::serve_client(stream, peer, visitor, tree, (GREETING_MAX, cut)).await;
+    pub fn serve_connection(
+        &self,
+        stream: Stream,
+        peer: Peer,
+        cut: CancellationToken,
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let tree = &self.0;
+            let visitor = tree.frontend.admit(&Default::default(), &peer).await;
+            let visitor = visitor.unwrap_or_else(|| tree.frontend.clone());
+            connection::serve_client(stream, peer, visitor, tree, (GREETING_MAX, cut)).await;
+        })
     }
 }

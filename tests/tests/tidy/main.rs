@@ -78,8 +78,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     // The protocols do not depend on each other.
     (
         "caucus-http",
-        "access accounts activity api client follow http-message http-types http-wire metrics recipes ring router tls",
+        "access accounts activity api http-admin http-message http-openapi http-types http-wire metrics recipes ring router tls",
     ),
+    (
+        "caucus-http-admin",
+        "access accounts activity api client follow http-message http-openapi http-types recipes ring router",
+    ),
+    ("caucus-http-openapi", "http-message http-types"),
     (
         "caucus-etcd-server",
         "access accounts activity api client etcd follow metrics recipes ring router",
@@ -91,7 +96,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-dns", "access metrics recipes ring router"),
     (
         "caucus-http-message",
-        "access api http-types recipes ring router",
+        "access accounts api http-types recipes ring router",
     ),
     ("caucus-http-types", ""),
     ("caucus-http-wire", "access client tls"),

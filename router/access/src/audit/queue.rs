@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use futures::future::BoxFuture;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::spawn_blocking;
@@ -79,18 +80,20 @@ impl Audit {
     }
 
     /// Succeeds if an append that starts after this call succeeds in time.
-    pub(super) async fn confirm(&self, deadline: Instant) -> Result<(), ()> {
-        if self.state.is_failing.load(Ordering::Relaxed) {
-            return Err(());
-        }
-        let (sender, confirmed) = oneshot::channel();
-        self.requests
-            .send(QueueRequest::Confirm(sender))
-            .map_err(drop)?;
-        timeout_at(deadline, confirmed)
-            .await
-            .map_err(drop)?
-            .map_err(drop)
+    pub(super) fn confirm(&self, deadline: Instant) -> BoxFuture<'_, Result<(), ()>> {
+        Box::pin(async move {
+            if self.state.is_failing.load(Ordering::Relaxed) {
+                return Err(());
+            }
+            let (sender, confirmed) = oneshot::channel();
+            self.requests
+                .send(QueueRequest::Confirm(sender))
+                .map_err(drop)?;
+            timeout_at(deadline, confirmed)
+                .await
+                .map_err(drop)?
+                .map_err(drop)
+        })
     }
 
     /// Queues the line of a confirmed change.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use caucus_router::{Error, LeaseError};
 use caucus_sync::atomic::Ordering;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::admission::CostQueue;
@@ -153,7 +154,7 @@ impl Frontend {
             has_room
         };
         if !reserve() {
-            Box::pin(self.recheck_leases(usage, deadline)).await?;
+            self.recheck_leases(usage, deadline).await?;
             if !reserve() {
                 return Err(usage.refuse(&mut usage.state(), UserLimit::Leases, true));
             }
@@ -169,32 +170,38 @@ impl Frontend {
     }
 
     /// Drops ended leases and resolves unknown outcomes. The listing judges only the grants that ended before it began.
-    async fn recheck_leases(&self, usage: &UserUsage, deadline: Instant) -> Result<(), Error> {
-        let (mut ended, unknown) = {
-            let (mut state, now) = (usage.state(), Instant::now());
+    fn recheck_leases<'a>(
+        &'a self,
+        usage: &'a UserUsage,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let (mut ended, unknown) = {
+                let (mut state, now) = (usage.state(), Instant::now());
+                let held = &mut state.leases;
+                if held
+                    .checked_at
+                    .is_some_and(|at| now <= at + LEASE_RECHECK_INTERVAL)
+                {
+                    return Ok(());
+                }
+                held.checked_at = Some(now);
+                (held.ids.clone(), held.unknown)
+            };
+            let mut others = match self.shared.router.leases(deadline).await {
+                Ok(alive) => alive,
+                Err(LeaseError::Store(error)) => return Err(crate::not_applied(error.reason)),
+                Err(LeaseError::NotFound | LeaseError::Exists) => return Ok(()),
+            };
+            others.retain(|lease| !ended.remove(&lease.id) && self.owns(lease));
+            let mut state = usage.state();
             let held = &mut state.leases;
-            if held
-                .checked_at
-                .is_some_and(|at| now <= at + LEASE_RECHECK_INTERVAL)
-            {
-                return Ok(());
-            }
-            held.checked_at = Some(now);
-            (held.ids.clone(), held.unknown)
-        };
-        let mut others = match self.shared.router.leases(deadline).await {
-            Ok(alive) => alive,
-            Err(LeaseError::Store(error)) => return Err(crate::not_applied(error.reason)),
-            Err(LeaseError::NotFound | LeaseError::Exists) => return Ok(()),
-        };
-        others.retain(|lease| !ended.remove(&lease.id) && self.owns(lease));
-        let mut state = usage.state();
-        let held = &mut state.leases;
-        others.retain(|lease| !held.ids.contains(&lease.id));
-        held.ids.retain(|id| !ended.contains(id));
-        held.ids
-            .extend(others.iter().take(unknown).map(|lease| lease.id));
-        held.unknown = held.unknown.saturating_sub(unknown);
-        Ok(())
+            others.retain(|lease| !held.ids.contains(&lease.id));
+            held.ids.retain(|id| !ended.contains(id));
+            held.ids
+                .extend(others.iter().take(unknown).map(|lease| lease.id));
+            held.unknown = held.unknown.saturating_sub(unknown);
+            Ok(())
+        })
     }
 }

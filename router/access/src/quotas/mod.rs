@@ -19,6 +19,7 @@ use caucus_ring::Revision;
 use caucus_router::{Error, IdempotencyKey, Listing, Op, OpAnswer, Reason};
 use caucus_sync::Mutex;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use self::growth::{KeyEffect, RecordSize, RecordSizes, total, total_after};
@@ -190,7 +191,8 @@ impl Frontend {
         for (quota, bound) in upper_bounds(judged, accounts).into_values() {
             let meter = meters.meter(quota, accounts);
             if !meter.try_admit(quota, bound, self) {
-                Box::pin(self.check_net_growth(quota, &meter, effects, txn, deadline)).await?;
+                self.check_net_growth(quota, &meter, effects, txn, deadline)
+                    .await?;
             }
         }
         meters.note_removals(effects, accounts);
@@ -198,40 +200,42 @@ impl Frontend {
     }
 
     /// Judges a write by the records that it replaces and removes.
-    async fn check_net_growth(
-        &self,
-        quota: &Quota,
-        meter: &Arc<QuotaMeter>,
-        effects: &[(Bytes, KeyEffect)],
-        txn: Option<&Txn>,
+    fn check_net_growth<'a>(
+        &'a self,
+        quota: &'a Quota,
+        meter: &'a Arc<QuotaMeter>,
+        effects: &'a [(Bytes, KeyEffect)],
+        txn: Option<&'a Txn>,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        let sizes = self.read_sizes(&quota.prefix, effects, deadline).await;
-        let sizes = sizes.map_err(|error| not_applied(error.reason))?;
-        let (before, gross) = (
-            total(&sizes),
-            total_after(effects, &quota.prefix, &sizes, false),
-        );
-        let paths = match txn {
-            Some(txn) => growth::paths(txn).filter(|_| meter.credits_removals(quota)),
-            None => Some(vec![effects.to_vec()]),
-        };
-        let after = paths.map_or(gross, |paths| {
-            let each = paths
-                .iter()
-                .map(|path| total_after(path, &quota.prefix, &sizes, true));
-            each.fold(QuotaUsage::NONE, |most, one| most.combine(one, u64::max))
-        });
-        let growth = after.minus(before);
-        if growth.is_limited_by(quota) {
-            let admitted = meter.admit(quota, growth, self, deadline).await;
-            admitted.map_err(|refusal| self.quota_error(quota, refusal))?;
-        }
-        meter.note_growth(quota, gross.minus(before).minus(growth), self);
-        if gross.minus(after).is_limited_by(quota) {
-            meter.note_removal();
-        }
-        Ok(())
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let sizes = self.read_sizes(&quota.prefix, effects, deadline).await;
+            let sizes = sizes.map_err(|error| not_applied(error.reason))?;
+            let (before, gross) = (
+                total(&sizes),
+                total_after(effects, &quota.prefix, &sizes, false),
+            );
+            let paths = match txn {
+                Some(txn) => growth::paths(txn).filter(|_| meter.credits_removals(quota)),
+                None => Some(vec![effects.to_vec()]),
+            };
+            let after = paths.map_or(gross, |paths| {
+                let each = paths
+                    .iter()
+                    .map(|path| total_after(path, &quota.prefix, &sizes, true));
+                each.fold(QuotaUsage::NONE, |most, one| most.combine(one, u64::max))
+            });
+            let growth = after.minus(before);
+            if growth.is_limited_by(quota) {
+                let admitted = meter.admit(quota, growth, self, deadline).await;
+                admitted.map_err(|refusal| self.quota_error(quota, refusal))?;
+            }
+            meter.note_growth(quota, gross.minus(before).minus(growth), self);
+            if gross.minus(after).is_limited_by(quota) {
+                meter.note_removal();
+            }
+            Ok(())
+        })
     }
 
     /// Reads the sizes of the records under a prefix that the effects touch.

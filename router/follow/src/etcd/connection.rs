@@ -296,23 +296,29 @@ impl EtcdConnection {
     }
 
     /// Sends a request to one endpoint, and again with a new token if etcd rejects the old one.
-    async fn attempt(&self, index: usize, rpc: &EtcdRpc) -> Result<OpenCall, RpcFailure> {
-        let Some(credentials) = &self.0.credentials else {
-            return self.exchange(index, rpc, None).await;
-        };
-        let login = self.login(index, credentials, None).await?;
-        // If etcd has enabled authentication since the login, it takes the client certificate's name for the user.
-        let lacks_token = matches!(login.token, Ok(None));
-        match self.exchange(index, rpc, login.token?).await {
-            Err(RpcFailure { status, .. })
-                if needs_token(&status)
-                    || lacks_token && is(&status, Refusal::PermissionDenied) =>
-            {
-                let login = self.login(index, credentials, Some(login.at)).await?;
-                self.exchange(index, rpc, login.token?).await
+    fn attempt<'a>(
+        &'a self,
+        index: usize,
+        rpc: &'a EtcdRpc,
+    ) -> BoxFuture<'a, Result<OpenCall, RpcFailure>> {
+        Box::pin(async move {
+            let Some(credentials) = &self.0.credentials else {
+                return self.exchange(index, rpc, None).await;
+            };
+            let login = self.login(index, credentials, None).await?;
+            // If etcd has enabled authentication since the login, it takes the client certificate's name for the user.
+            let lacks_token = matches!(login.token, Ok(None));
+            match self.exchange(index, rpc, login.token?).await {
+                Err(RpcFailure { status, .. })
+                    if needs_token(&status)
+                        || lacks_token && is(&status, Refusal::PermissionDenied) =>
+                {
+                    let login = self.login(index, credentials, Some(login.at)).await?;
+                    self.exchange(index, rpc, login.token?).await
+                }
+                outcome => outcome,
             }
-            outcome => outcome,
-        }
+        })
     }
 
     async fn exchange(

@@ -1,12 +1,15 @@
 //! The request and response formats of the native API: parameters, headers, bodies, problems and their schemas.
 //!
-//! The routes, their handlers and the server are in `caucus-http`.
+//! The server and the handlers are in `caucus-http` and `caucus-http-admin`.
 
 pub mod body;
+pub mod call;
 pub mod condition;
+pub mod contract;
 mod conversions;
 pub mod descriptions;
 mod explain;
+pub mod handler;
 pub mod idempotency;
 pub mod json;
 pub mod key;

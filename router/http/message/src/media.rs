@@ -14,6 +14,8 @@ pub const BYTES: &str = "application/octet-stream";
 pub const TEXT: &str = "text/plain";
 /// The default media type of other JSON values in batches.
 pub const JSON: &str = "application/json";
+/// The media type of newline-delimited JSON.
+pub const NDJSON: &str = "application/x-ndjson";
 /// A signed 64-bit decimal integer.
 pub const INTEGER: &str = "application/vnd.caucus.integer";
 

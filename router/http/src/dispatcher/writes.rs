@@ -11,10 +11,11 @@ use tokio::time::Instant;
 
 use super::{Dispatcher, HttpRequestContext};
 use crate::call::require;
-use crate::contract::{ClientDisconnect, IdempotencyUse, ResponseRecorder};
+use crate::contract::IdempotencyUse;
 use crate::handler::Handled;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem};
+use crate::retries::{ClientDisconnect, ResponseRecorder};
 use crate::services::Service;
 
 impl Dispatcher {

@@ -1,7 +1,9 @@
 use std::collections::BTreeSet;
 
+use serde_json::json;
+
 use super::*;
-use crate::stream::NDJSON;
+use crate::media::NDJSON;
 
 fn each(value: &Value, look: &mut impl FnMut(&Map<String, Value>)) {
     match value {
@@ -35,7 +37,8 @@ fn all_references_resolve_and_all_schemas_are_used() {
 fn operations_are_unique_and_parameters_are_described() {
     let mut ids = BTreeSet::new();
     let mut paths = BTreeSet::new();
-    for ((_, tag, _), operation) in operations() {
+    let document = describe();
+    for (_, operation) in operations() {
         assert!(
             ids.insert(operation.id),
             "duplicate operation id {}",
@@ -43,7 +46,7 @@ fn operations_are_unique_and_parameters_are_described() {
         );
         let place = (operation.method, operation.path);
         assert!(paths.insert(place), "duplicate operation {place:?}");
-        let written = operation.write(tag, &mut Generators::new());
+        let written = &document["paths"][operation.path][operation.method];
         for param in written["parameters"].as_array().expect("a list") {
             assert_ne!(param["description"], "", "{place:?}: {param}");
         }
@@ -52,17 +55,12 @@ fn operations_are_unique_and_parameters_are_described() {
     }
 }
 
-/// Two schemas with the same name would overwrite each other in the document.
+/// A generator appends a number to the second of two schemas with the same name.
 #[test]
 fn schema_names_are_unique() {
-    let mut generators = Generators::new();
-    for ((_, tag, _), operation) in operations() {
-        operation.write(tag, &mut generators);
-    }
-    let [requests, responses] = generators.into_definitions();
-    let both = requests.keys().filter(|name| responses.contains_key(*name));
-    assert_eq!(both.collect::<Vec<_>>(), Vec::<&String>::new());
-    let names = requests.keys().chain(responses.keys());
+    let document = describe();
+    let schemas = document["components"]["schemas"].as_object();
+    let names = schemas.expect("the document has schemas").keys();
     let renamed = names.filter(|name| name.ends_with('2'));
     assert_eq!(renamed.collect::<Vec<_>>(), Vec::<&String>::new());
 }
@@ -114,7 +112,7 @@ fn the_messages_of_each_stream_have_a_discriminator() {
     let document = describe();
     let mut found = 0;
     each(&document["paths"], &mut |content| {
-        if !content.contains_key(streams::EVENTS) {
+        if !content.contains_key("text/event-stream") {
             return;
         }
         found += 1;

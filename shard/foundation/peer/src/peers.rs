@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_lineage::Lineage;
 use caucus_sync::Mutex;
+use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -290,7 +291,7 @@ impl Peer {
         }
         state.refused = None;
         // The box keeps the state of a connection attempt out of the future of every call.
-        let socket = match Box::pin(self.connect()).await {
+        let socket = match self.connect().await {
             Ok(socket) => socket,
             Err(error) => {
                 state.lane = None;
@@ -341,26 +342,28 @@ impl Peer {
         })
     }
 
-    async fn connect(&self) -> Result<Dialed, CallError> {
-        if self.dialer.fence.is_fenced() {
-            return Err(self.unreachable("this node was declared lost".to_owned()));
-        }
-        let mut paths = self.path.via.subscribe();
-        let via = paths.borrow_and_update().clone();
-        // The count continues if the attempt fails, or if the caller abandons it.
-        self.path.connection.expect();
-        let connecting = self.dialer.dial(via.as_deref(), &self.addr);
-        let result = tokio::select! {
-            biased;
-            result = timeout(self.dialer.options.connect_timeout, connecting) => match result {
-                Ok(result) => result.map_err(|error| error.to_string()),
-                Err(_) => Err("the connection attempt timed out".to_owned()),
-            },
-            _ = paths.changed() => Err("the path to the peer has changed".to_owned()),
-        };
-        let socket = result.map_err(|reason| self.unreachable(reason))?;
-        self.path.connection.clear();
-        Ok((socket, via))
+    fn connect(&self) -> BoxFuture<'_, Result<Dialed, CallError>> {
+        Box::pin(async move {
+            if self.dialer.fence.is_fenced() {
+                return Err(self.unreachable("this node was declared lost".to_owned()));
+            }
+            let mut paths = self.path.via.subscribe();
+            let via = paths.borrow_and_update().clone();
+            // The count continues if the attempt fails, or if the caller abandons it.
+            self.path.connection.expect();
+            let connecting = self.dialer.dial(via.as_deref(), &self.addr);
+            let result = tokio::select! {
+                biased;
+                result = timeout(self.dialer.options.connect_timeout, connecting) => match result {
+                    Ok(result) => result.map_err(|error| error.to_string()),
+                    Err(_) => Err("the connection attempt timed out".to_owned()),
+                },
+                _ = paths.changed() => Err("the path to the peer has changed".to_owned()),
+            };
+            let socket = result.map_err(|reason| self.unreachable(reason))?;
+            self.path.connection.clear();
+            Ok((socket, via))
+        })
     }
 
     fn unreachable(&self, reason: String) -> CallError {

@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use super::messages::{page_limits, shown_message, shown_page};
 use super::{begin_of, generation};
 use crate::call::{self, HttpCall, TIMEOUT, check_count, wait};
-use crate::contract::ClientDisconnect;
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer, Reply};
+use crate::retries::ClientDisconnect;
 
 /// The maximum visibility timeout in seconds.
 const VISIBLE_S_MAX: f64 = 43_200.0;

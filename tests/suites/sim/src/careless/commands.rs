@@ -386,7 +386,7 @@ mod tests {
                 .filter_map(|it| it.split(' ').nth(1))
                 .map(str::to_owned),
         );
-        add_routes(&root.join("router/http/src/operator"), &mut names);
+        add_routes(&root.join("router/http/admin/src/operator"), &mut names);
         assert!(names.len() >= 45, "the search misses commands: {names:?}");
         names.retain(|name| {
             !COMMANDS

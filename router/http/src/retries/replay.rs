@@ -11,8 +11,9 @@ use http::{Method, Response};
 use http_body_util::{BodyExt, Either, Full};
 use tokio::time::{Instant, sleep};
 
+use super::ClientDisconnect;
 use super::seals::{RequestSeals, yield_to_rival};
-use super::{ClientDisconnect, IdempotencyUse};
+use crate::contract::IdempotencyUse;
 use crate::handler::Handled;
 use crate::params::valid_timeout;
 use crate::payload::Payload;

@@ -15,7 +15,8 @@ use super::reply::Reply;
 const QUOTAS: &str = "/v1/quotas";
 const PARAMS: &[&str] = &["prefix", "prefix64", "timeout"];
 
-pub(super) fn operations() -> Vec<Operation> {
+/// Returns the operations of this module.
+pub fn operations() -> Vec<Operation> {
     let codes = &[
         Code::NotSignedIn,
         Code::PermissionDenied,

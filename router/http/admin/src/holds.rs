@@ -16,7 +16,8 @@ const HOLDS: &str = "/v1/holds";
 const HOLD: &str = "/v1/holds/{hold}";
 const TTL_S_DEFAULT: u32 = 3600;
 
-pub(super) fn operations() -> Vec<Operation> {
+/// Returns the operations of this module.
+pub fn operations() -> Vec<Operation> {
     let codes = &[
         Code::NotSignedIn,
         Code::PermissionDenied,

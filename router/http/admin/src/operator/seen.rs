@@ -140,6 +140,7 @@ pub(super) fn replicas(map: &ClusterMap, group: &Group) -> Vec<shown::ReplicaInf
     replicas.collect()
 }
 
-pub(crate) fn no_map() -> Problem {
+/// Returns the error of a node that has no cluster map yet.
+pub fn no_map() -> Problem {
     Problem::new(Code::Unavailable, "the cluster map is not loaded yet")
 }

@@ -21,7 +21,8 @@ use crate::operator::no_map;
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer};
 
-pub(super) fn operations() -> Vec<Operation> {
+/// Returns the operations of this module.
+pub fn operations() -> Vec<Operation> {
     let codes = &[
         Code::NotSignedIn,
         Code::PermissionDenied,

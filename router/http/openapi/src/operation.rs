@@ -6,14 +6,14 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use super::descriptions;
-use super::responses::{Generators, SchemaFn};
+use super::responses::Generators;
 use super::schema::{range, refer, text};
 use super::streams;
 use crate::contract::{BodyShapes, IdempotencyUse, PreconditionUse, WriteContract};
-use crate::handler::{BoxedHandler, HandlerFn};
+use crate::handler::{BoxedHandler, HandlerFn, SchemaFn};
 use crate::media;
+use crate::media::NDJSON;
 use crate::problem::Code;
-use crate::stream::NDJSON;
 
 /// The errors of every route that parses query parameters.
 const OF_ALL: &[Code] = &[
@@ -46,10 +46,13 @@ enum BodySchema {
 }
 
 /// An OpenAPI operation: a method and a path, with its parameters, request body and responses.
-pub(crate) struct Operation {
-    pub(crate) method: &'static str,
-    pub(crate) path: &'static str,
-    pub(crate) id: &'static str,
+pub struct Operation {
+    /// The method, in lower case.
+    pub method: &'static str,
+    /// The template of the path.
+    pub path: &'static str,
+    /// The name in generated clients.
+    pub id: &'static str,
     summary: &'static str,
     more: &'static str,
     params: Vec<Value>,
@@ -59,39 +62,46 @@ pub(crate) struct Operation {
     /// The status, media type and schema of each response with a body.
     bodies: Vec<(u16, &'static str, SchemaFn)>,
     codes: Vec<Code>,
-    pub(crate) serving: HandlerSpec,
+    /// How the server handles the operation.
+    pub serving: HandlerSpec,
 }
 
 /// The part of an operation that the routing table keeps.
-pub(crate) struct HandlerSpec {
+pub struct HandlerSpec {
     /// `None` if the dispatcher calls the module directly.
-    pub(crate) handler: Option<BoxedHandler>,
+    pub handler: Option<BoxedHandler>,
     /// The query parameters to parse before the handler is called, or `None` to leave the query to the handler.
-    pub(crate) query: Option<Vec<&'static str>>,
-    pub(crate) is_view: bool,
-    pub(crate) is_long: bool,
-    pub(crate) contract: WriteContract,
+    pub query: Option<Vec<&'static str>>,
+    /// Whether the operation is a [view](Operation::shows).
+    pub is_view: bool,
+    /// Whether the operation is a stream, a wait or bulk work.
+    pub is_long: bool,
+    /// What a write does with the instructions of its request.
+    pub contract: WriteContract,
 }
 
 /// Whether a path parameter is the name of a recipe object, a user or a role.
-pub(crate) fn is_name(param: &str) -> bool {
+pub fn is_name(param: &str) -> bool {
     !["file", "group", "key", "lease", "node", "path", "vnode"].contains(&param)
 }
 
 /// Starts a `GET` operation. `id` is its name in generated clients.
-pub(crate) fn get(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
+pub fn get(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
     Operation::new("get", id, path, summary)
 }
 
-pub(crate) fn put(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
+/// Starts a `PUT` operation.
+pub fn put(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
     Operation::new("put", id, path, summary).fails(OF_WRITES)
 }
 
-pub(crate) fn post(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
+/// Starts a `POST` operation.
+pub fn post(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
     Operation::new("post", id, path, summary).fails(OF_WRITES)
 }
 
-pub(crate) fn delete(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
+/// Starts a `DELETE` operation.
+pub fn delete(id: &'static str, path: &'static str, summary: &'static str) -> Operation {
     Operation::new("delete", id, path, summary)
         .fails(OF_WRITES)
         .preconditions(PreconditionUse::Existing)
@@ -148,7 +158,7 @@ impl Operation {
     }
 
     /// Names the handler, which receives the parameters of the path after the request. Names are decoded and validated.
-    pub(crate) fn handler<const N: usize>(
+    pub fn handler<const N: usize>(
         mut self,
         handler: impl for<'a> HandlerFn<'a, N> + Send + Sync + 'static,
     ) -> Operation {
@@ -161,7 +171,7 @@ impl Operation {
 
     /// Names the handler of a view: a read of the cluster's state that also serves `HEAD`. Unless the route is public, the
     /// dispatcher requires the `status` privilege.
-    pub(crate) fn shows<const N: usize>(
+    pub fn shows<const N: usize>(
         mut self,
         handler: impl for<'a> HandlerFn<'a, N> + Send + Sync + 'static,
     ) -> Operation {
@@ -171,19 +181,19 @@ impl Operation {
     }
 
     /// Leaves the query to the handler.
-    pub(crate) fn unparsed(mut self) -> Operation {
+    pub fn unparsed(mut self) -> Operation {
         self.serving.query = None;
         self
     }
 
     /// Sets the long description.
-    pub(crate) fn more(mut self, more: &'static str) -> Operation {
+    pub fn more(mut self, more: &'static str) -> Operation {
         self.more = more;
         self
     }
 
     /// Adds the query parameters that a handler allows. Can be called once for each of several handlers.
-    pub(crate) fn query(mut self, allowed: &[&'static str]) -> Operation {
+    pub fn query(mut self, allowed: &[&'static str]) -> Operation {
         for name in allowed {
             if self.params.iter().any(|param| param["name"] == *name) {
                 continue;
@@ -207,14 +217,14 @@ impl Operation {
 
     /// Removes parameters that change the response type. They are described in prose instead, so that the operation has
     /// one type.
-    pub(crate) fn without(mut self, names: &[&str]) -> Operation {
+    pub fn without(mut self, names: &[&str]) -> Operation {
         self.params
             .retain(|param| !names.iter().any(|name| param["name"] == *name));
         self
     }
 
     /// Overrides the shared schema and description of a parameter.
-    pub(crate) fn param(mut self, name: &str, schema: Value, description: &str) -> Operation {
+    pub fn param(mut self, name: &str, schema: Value, description: &str) -> Operation {
         let found = self.params.iter_mut().find(|param| param["name"] == name);
         if let Some(param) = found {
             param["schema"] = schema;
@@ -224,13 +234,13 @@ impl Operation {
     }
 
     /// Describes the `limit` parameter: the maximum number of `what`.
-    pub(crate) fn limit(self, most: usize, what: &str) -> Operation {
+    pub fn limit(self, most: usize, what: &str) -> Operation {
         let description = format!("the maximum number of {what}");
         self.param("limit", range(1..=most), &description)
     }
 
     /// Marks a parameter as required.
-    pub(crate) fn needs(mut self, name: &str) -> Operation {
+    pub fn needs(mut self, name: &str) -> Operation {
         let found = self.params.iter_mut().find(|param| param["name"] == name);
         if let Some(param) = found {
             param["required"] = true.into();
@@ -238,7 +248,8 @@ impl Operation {
         self
     }
 
-    pub(crate) fn header(mut self, name: &str, description: &str) -> Operation {
+    /// Adds an optional request header.
+    pub fn header(mut self, name: &str, description: &str) -> Operation {
         self.params.push(
             json!({ "name": name, "in": "header", "schema": text(), "description": description }),
         );
@@ -246,7 +257,7 @@ impl Operation {
     }
 
     /// Declares that the handler evaluates `If-Match` and `If-None-Match`.
-    pub(crate) fn conditional(mut self) -> Operation {
+    pub fn conditional(mut self) -> Operation {
         self.serving.contract.preconditions = PreconditionUse::Evaluated;
         if self.method == "get" {
             let unchanged = json!({ "description": "not modified: `If-None-Match` matches" });
@@ -264,44 +275,40 @@ impl Operation {
     }
 
     /// Declares the preconditions that a write satisfies without evaluating them.
-    pub(crate) fn preconditions(mut self, preconditions: PreconditionUse) -> Operation {
+    pub fn preconditions(mut self, preconditions: PreconditionUse) -> Operation {
         self.serving.contract.preconditions = preconditions;
         self
     }
 
     /// Declares what a write does with `Idempotency-Key`.
-    pub(crate) fn idempotency(mut self, idempotency: IdempotencyUse) -> Operation {
+    pub fn idempotency(mut self, idempotency: IdempotencyUse) -> Operation {
         self.serving.contract.idempotency = idempotency;
         self
     }
 
     /// Declares that the handler stores the idempotency key with its write.
-    pub(crate) fn named(self) -> Operation {
+    pub fn named(self) -> Operation {
         self.idempotency(IdempotencyUse::Atomic)
     }
 
     /// Sets the size limit of the body.
-    pub(crate) fn body_bytes_max(mut self, most: usize) -> Operation {
+    pub fn body_bytes_max(mut self, most: usize) -> Operation {
         self.serving.contract.body_bytes_max = Some(most);
         self
     }
 
     /// Declares that each retry runs again.
-    pub(crate) fn repeated(self) -> Operation {
+    pub fn repeated(self) -> Operation {
         self.idempotency(IdempotencyUse::Repeated)
     }
 
     /// Declares that the operation changes nothing, despite its method.
-    pub(crate) fn read_only(self) -> Operation {
+    pub fn read_only(self) -> Operation {
         self.preconditions(PreconditionUse::ReadOnly).repeated()
     }
 
     /// Declares a query parameter that selects another write, whose response is recorded.
-    pub(crate) fn variant(
-        mut self,
-        param: &'static str,
-        preconditions: PreconditionUse,
-    ) -> Operation {
+    pub fn variant(mut self, param: &'static str, preconditions: PreconditionUse) -> Operation {
         self.serving.contract.variants.push((param, preconditions));
         self
     }
@@ -319,7 +326,7 @@ impl Operation {
     }
 
     /// Adds the `Caucus-Generation` header of topics.
-    pub(crate) fn in_generation(mut self) -> Operation {
+    pub fn in_generation(mut self) -> Operation {
         self.params.push(json!({
             "name": "Caucus-Generation",
             "in": "header",
@@ -330,31 +337,31 @@ impl Operation {
     }
 
     /// Adds the `Last-Event-ID` header, for resuming a stream.
-    pub(crate) fn resumed(self) -> Operation {
+    pub fn resumed(self) -> Operation {
         self.header("Last-Event-ID", "the id of the last message received")
     }
 
     /// Sets the type of the JSON request body.
-    pub(crate) fn takes<T: JsonSchema>(mut self) -> Operation {
+    pub fn takes<T: JsonSchema>(mut self) -> Operation {
         self.takes = BodySchema::Json(SchemaGenerator::subschema_for::<T>);
         self.serving.contract.requires_json = true;
         self.accepts::<T>().fails(OF_BODIES)
     }
 
     /// Declares the fields that the handler reads, without adding a request body to the document.
-    pub(crate) fn accepts<T: JsonSchema>(mut self) -> Operation {
+    pub fn accepts<T: JsonSchema>(mut self) -> Operation {
         self.serving.contract.body = BodyShapes::of::<T>();
         self.fails(&[Code::MalformedJson])
     }
 
     /// Sets an example request body.
-    pub(crate) fn example(mut self, example: Value) -> Operation {
+    pub fn example(mut self, example: Value) -> Operation {
         self.example = example;
         self
     }
 
     /// Accepts a request body of any media type.
-    pub(crate) fn takes_value(mut self) -> Operation {
+    pub fn takes_value(mut self) -> Operation {
         self.takes = BodySchema::Value;
         self.serving.contract.body = None;
         self.fails(OF_BODIES).fails(&[
@@ -365,22 +372,18 @@ impl Operation {
     }
 
     /// Declares that the handler responds with 201 instead of 200.
-    pub(crate) fn creates(mut self) -> Operation {
+    pub fn creates(mut self) -> Operation {
         self.bodies.iter_mut().for_each(|body| body.0 = 201);
         self
     }
 
     /// Adds a JSON response that the type of the handler does not declare.
-    pub(crate) fn returns<T: JsonSchema>(self, status: u16) -> Operation {
+    pub fn returns<T: JsonSchema>(self, status: u16) -> Operation {
         self.returns_as::<T>(status, media::JSON)
     }
 
     /// Adds a response of the given media type. For a stream, `T` is one message.
-    pub(crate) fn returns_as<T: JsonSchema>(
-        mut self,
-        status: u16,
-        media_type: &'static str,
-    ) -> Operation {
+    pub fn returns_as<T: JsonSchema>(mut self, status: u16, media_type: &'static str) -> Operation {
         self.bodies
             .push((status, media_type, SchemaGenerator::subschema_for::<T>));
         self
@@ -388,7 +391,7 @@ impl Operation {
 
     /// Adds a streaming response of the messages `T`, as server-sent events and as NDJSON. `T` must be an enum with the tag
     /// `event`, to which the document adds the final message and the heartbeat.
-    pub(crate) fn streams_of<T: JsonSchema>(mut self) -> Operation {
+    pub fn streams_of<T: JsonSchema>(mut self) -> Operation {
         self.bodies
             .push((200, streams::EVENTS, streams::event::<T>));
         self.returns_as::<T>(200, NDJSON)
@@ -397,26 +400,26 @@ impl Operation {
     }
 
     /// Adds a 204 response without a body.
-    pub(crate) fn done(mut self) -> Operation {
+    pub fn done(mut self) -> Operation {
         let done = json!({ "description": "done" });
         self.answers.insert("204".to_owned(), done);
         self
     }
 
     /// Marks a stream, a wait or bulk work. The admission gate neither refuses such a request nor gives it priority.
-    pub(crate) fn long(mut self) -> Operation {
+    pub fn long(mut self) -> Operation {
         self.serving.is_long = true;
         self
     }
 
     /// Adds error codes.
-    pub(crate) fn fails(mut self, codes: &[Code]) -> Operation {
+    pub fn fails(mut self, codes: &[Code]) -> Operation {
         self.codes.extend(codes);
         self
     }
 
     /// Removes all error codes, for a route that reads no parameters and cannot fail.
-    pub(crate) fn plain(mut self) -> Operation {
+    pub fn plain(mut self) -> Operation {
         self.codes.clear();
         self.unparsed()
     }

@@ -17,7 +17,7 @@ const NAMES_MAX: usize = 32;
 pub(super) const NAME_CHARS_MAX: usize = 64;
 
 /// The objects of a body, with the outermost one first. An array has the shape of its items.
-pub(crate) struct BodyShapes(Vec<ObjectShape>);
+pub struct BodyShapes(Vec<ObjectShape>);
 
 #[derive(Default)]
 struct ObjectShape {
@@ -29,7 +29,7 @@ struct ObjectShape {
 
 impl BodyShapes {
     /// Returns the shapes for an operation that reads no body.
-    pub(crate) fn without_fields() -> BodyShapes {
+    pub fn without_fields() -> BodyShapes {
         BodyShapes(vec![ObjectShape {
             fields: BTreeMap::new(),
             is_open: true,
@@ -37,7 +37,7 @@ impl BodyShapes {
     }
 
     /// Returns the shapes of a type, or `None` if it rejects all unknown fields.
-    pub(crate) fn of<T: JsonSchema>() -> Option<BodyShapes> {
+    pub fn of<T: JsonSchema>() -> Option<BodyShapes> {
         let root = schemars::SchemaGenerator::default().into_root_schema_for::<T>();
         let root = root.as_value();
         // Each distinct schema gets one shape, which ends the recursion of nested transactions.
@@ -52,7 +52,7 @@ impl BodyShapes {
     }
 
     /// Returns the names of the unknown fields. If the operation `writes`, fails for a field that would restrict the write.
-    pub(crate) fn unknown_fields(&self, json: &[u8], writes: bool) -> Result<Vec<String>, Problem> {
+    pub fn unknown_fields(&self, json: &[u8], writes: bool) -> Result<Vec<String>, Problem> {
         let mut found = UnknownFields::default();
         if !json.is_empty() {
             let scan = FieldScan {
@@ -197,27 +197,6 @@ impl<'de> Visitor<'de> for FieldScan<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn unknown_fields_of_nested_operations_are_named_or_refused() {
-        let operation = crate::txn::operations().remove(0);
-        let shapes = operation.serving.contract.body.expect("a span is open");
-        for (operation, expected) in [
-            (r#"{"put": {"value": {"dry_run": true}}}"#, Some("")),
-            (r#"{"get": {"key": "a", "dry_run": true}}"#, Some("dry_run")),
-            (
-                r#"{"delete": {"dry_run": false, "a\n": 1}}"#,
-                Some("dry_run a?"),
-            ),
-            (r#"{"delete": {"key": "a", "dry_run": true}}"#, None),
-            (r#"{"delete": {"if_value": 0}}"#, None),
-        ] {
-            let body = format!(r#"{{"if": null, "else": [{{"txn": {{"then": [{operation}]}}}}]}}"#);
-            let names = shapes.unknown_fields(body.as_bytes(), true).ok();
-            let names = names.map(|names| names.join(" "));
-            assert_eq!(names.as_deref(), expected, "{operation}");
-        }
-    }
 
     #[test]
     fn the_names_are_bounded() {

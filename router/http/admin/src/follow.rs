@@ -28,7 +28,8 @@ use crate::{body, key, standby};
 
 const FOLLOW: &str = "/v1/follow";
 
-pub(super) fn operations() -> Vec<Operation> {
+/// Returns the operations of this module.
+pub fn operations() -> Vec<Operation> {
     let operations = [
         openapi::get("get_follow", FOLLOW, "Returns the phase and the lag of follower mode")
             .handler(show),

@@ -5,10 +5,8 @@ use schemars::transform::{RecursiveTransform, ReplaceBoolSchemas};
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value};
 
-use super::descriptions;
-
-/// Returns the schema of a type, and adds the schemas that it refers to to the generator.
-pub(crate) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
+use crate::descriptions;
+use crate::handler::SchemaFn;
 
 /// The generators of a document. A field with a default is optional in a request, but always present in a response.
 pub(super) struct Generators {

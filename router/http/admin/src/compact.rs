@@ -14,7 +14,8 @@ use super::openapi::{self, Operation};
 use super::problem::{Code, Problem, invalid};
 use super::reply::Reply;
 
-pub(super) fn operations() -> Vec<Operation> {
+/// Returns the operations of this module.
+pub fn operations() -> Vec<Operation> {
     let summary = "Discards history up to a revision or an age";
     vec![
         openapi::post("compact", "/v1/compact", summary)

@@ -17,10 +17,10 @@ mod stop;
 mod top;
 mod verify;
 
-pub(super) use self::described::operations;
+pub use self::described::operations;
 pub(super) use self::key::named;
 pub(super) use self::key_names::{KeyNames, unescape};
-pub(super) use self::seen::no_map;
+pub use self::seen::no_map;
 
 use std::time::Duration;
 

@@ -4,7 +4,8 @@ use super::{change, plans, routes, splits, stop, top};
 use crate::openapi::{Operation, get, word};
 use crate::problem::Code;
 
-pub(crate) fn operations() -> Vec<Operation> {
+/// Returns the operations of this module.
+pub fn operations() -> Vec<Operation> {
     let mut operations = views();
     operations.push(super::verify::view());
     operations.extend(of_rebalancing());

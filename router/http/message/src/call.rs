@@ -1,12 +1,15 @@
 //! The request that a handler receives, and parsing helpers.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::{AuthAction, Frontend};
 use caucus_accounts::ClusterPrivilege;
+use caucus_http_types::backup::ScheduledBackups;
 use caucus_router::IdempotencyKey;
+use futures::future::BoxFuture;
 use http::Method;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
@@ -20,87 +23,102 @@ use crate::params::Params;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem, invalid};
 use crate::query::Query;
-use crate::{Backups, MetricsText, body, media};
+use crate::{body, media};
 
 /// The maximum length of the name of a lock, counter, topic or other recipe object.
 const NAME_BYTES_MAX: usize = 255;
 
 /// The query parameters of most routes.
-pub(crate) const TIMEOUT: &[&str] = &["timeout"];
+pub const TIMEOUT: &[&str] = &["timeout"];
 
 /// The maximum wait of one request, in seconds.
-pub(crate) const WAIT_S_MAX: f64 = 3600.0;
+pub const WAIT_S_MAX: f64 = 3600.0;
+
+/// Renders the body of `/metrics`.
+pub type MetricsText = Arc<dyn Fn() -> String + Send + Sync>;
+
+/// Returns the status of the cluster's scheduled backups, as the body of `GET /v1/backups`.
+pub type Backups =
+    Arc<dyn Fn() -> BoxFuture<'static, Result<ScheduledBackups, String>> + Send + Sync>;
 
 /// A request to a service of the native API.
-pub(crate) struct HttpCall<'a> {
-    pub(crate) frontend: &'a Frontend,
-    pub(crate) parts: &'a Parts,
-    pub(crate) payload: &'a mut Payload,
-    pub(crate) query: &'a Query,
+pub struct HttpCall<'a> {
+    /// The frontend of the request's principal.
+    pub frontend: &'a Frontend,
+    /// The method, the URI and the headers.
+    pub parts: &'a Parts,
+    /// The unread body.
+    pub payload: &'a mut Payload,
+    /// The whole query.
+    pub query: &'a Query,
     /// The query parameters that the operation declares. They are empty for a handler that checks the query itself.
-    pub(crate) params: &'a Params<'a>,
+    pub params: &'a Params<'a>,
     /// The end of the timeout in `params`, or of the default timeout.
-    pub(crate) deadline: Instant,
-    pub(crate) shutdown: &'a CancellationToken,
-    pub(crate) views: &'a ViewSources,
+    pub deadline: Instant,
+    /// Signals the node's shutdown, which ends streams and waits.
+    pub shutdown: &'a CancellationToken,
+    /// The data sources of the views.
+    pub views: &'a ViewSources,
 }
 
 /// The data sources of the views. Only a handler that is registered with `Operation::shows` may read them.
-pub(crate) struct ViewSources {
+pub struct ViewSources {
     /// The frontend of the system principal.
-    pub(crate) system: Frontend,
-    pub(crate) metrics_text: MetricsText,
-    pub(crate) backups: Option<Backups>,
+    pub system: Frontend,
+    /// Renders the node's metrics.
+    pub metrics_text: MetricsText,
+    /// Lists the scheduled backups; `None` if the cluster makes none.
+    pub backups: Option<Backups>,
 }
 
 impl<'a> HttpCall<'a> {
-    pub(crate) fn method(&self) -> &Method {
+    /// Returns the HTTP method.
+    pub fn method(&self) -> &Method {
         &self.parts.method
     }
 
     /// Checks the query against the parameters that the handler allows.
-    pub(crate) fn checked_query(&self, allowed: &'a [&'static str]) -> Result<Params<'a>, Problem> {
+    pub fn checked_query(&self, allowed: &'a [&'static str]) -> Result<Params<'a>, Problem> {
         self.query.check(allowed)
     }
 
-    pub(crate) fn deadline_of(&self, params: &Params<'_>) -> Result<Instant, Problem> {
+    /// Returns the end of the timeout in `params`.
+    pub fn deadline_of(&self, params: &Params<'_>) -> Result<Instant, Problem> {
         Ok(Instant::now() + self.timeout(params)?)
     }
 
-    pub(crate) fn timeout(&self, params: &Params<'_>) -> Result<Duration, Problem> {
+    /// Returns the timeout in `params` or in the headers, or else the default.
+    pub fn timeout(&self, params: &Params<'_>) -> Result<Duration, Problem> {
         params.timeout(self.parts, self.frontend.options())
     }
 
     /// Checks the query, and returns its parameters with the deadline.
-    pub(crate) fn query(
-        &self,
-        allowed: &'a [&'static str],
-    ) -> Result<(Params<'a>, Instant), Problem> {
+    pub fn query(&self, allowed: &'a [&'static str]) -> Result<(Params<'a>, Instant), Problem> {
         let params = self.checked_query(allowed)?;
         let deadline = self.deadline_of(&params)?;
         Ok((params, deadline))
     }
 
     /// Returns the media type of the body.
-    pub(crate) fn content_type(&self) -> Result<&'a str, Problem> {
+    pub fn content_type(&self) -> Result<&'a str, Problem> {
         let given = self.parts.headers.get(CONTENT_TYPE);
         let text = given.map_or(Ok(media::BYTES), |given| given.to_str());
         text.map_err(|_| Problem::new(Code::BadContentType, "the content type must be ASCII"))
     }
 
     /// Parses the JSON body. An empty body counts as `{}`.
-    pub(crate) async fn json<T: DeserializeOwned>(&mut self) -> Result<(T, Bytes), Problem> {
+    pub async fn json<T: DeserializeOwned>(&mut self) -> Result<(T, Bytes), Problem> {
         let body = self.payload.read().await?;
         Ok((body::parse_any(&body)?, body))
     }
 
     /// Returns the request's idempotency key, scoped to its method and path.
-    pub(crate) fn idempotency_key(&self, body: &[u8]) -> Result<Option<IdempotencyKey>, Problem> {
+    pub fn idempotency_key(&self, body: &[u8]) -> Result<Option<IdempotencyKey>, Problem> {
         self.idempotency_key_in(&self.path_scope(), self.params, Some(body))
     }
 
     /// Returns the idempotency key of a write whose scope is not its method and path.
-    pub(crate) fn idempotency_key_in(
+    pub fn idempotency_key_in(
         &self,
         scope: &[&[u8]],
         params: &Params<'_>,
@@ -116,7 +134,7 @@ impl<'a> HttpCall<'a> {
     }
 
     /// Returns the idempotency key of a write that has a [legacy fingerprint](WriteIdentity::legacy).
-    pub(crate) fn idempotency_key_with_legacy(
+    pub fn idempotency_key_with_legacy(
         &self,
         params: &Params<'_>,
         body: &[u8],
@@ -136,7 +154,7 @@ impl<'a> HttpCall<'a> {
     }
 
     /// Rejects all other methods.
-    pub(crate) fn only(&self, method: &'static str) -> Result<(), Problem> {
+    pub fn only(&self, method: &'static str) -> Result<(), Problem> {
         match self.method() == method {
             true => Ok(()),
             false => Err(Problem::method_not_allowed(method)),
@@ -145,7 +163,7 @@ impl<'a> HttpCall<'a> {
 }
 
 /// Checks that the caller has a cluster privilege.
-pub(crate) async fn require(
+pub async fn require(
     frontend: &Frontend,
     privilege: ClusterPrivilege,
     deadline: Instant,
@@ -155,7 +173,7 @@ pub(crate) async fn require(
 }
 
 /// Checks that a number in a request is at least 1 and at most `most`.
-pub(crate) fn check_count<T: PartialOrd + From<u8> + Display>(
+pub fn check_count<T: PartialOrd + From<u8> + Display>(
     field: &str,
     count: T,
     most: T,
@@ -168,7 +186,7 @@ pub(crate) fn check_count<T: PartialOrd + From<u8> + Display>(
 }
 
 /// Checks the length of a field of a request.
-pub(crate) fn check_length(field: &str, bytes: usize, most: usize) -> Result<(), Problem> {
+pub fn check_length(field: &str, bytes: usize, most: usize) -> Result<(), Problem> {
     match bytes > most {
         true => Err(invalid(format!("`{field}` may have at most {most} bytes"))),
         false => Ok(()),
@@ -176,7 +194,7 @@ pub(crate) fn check_length(field: &str, bytes: usize, most: usize) -> Result<(),
 }
 
 /// Validates a wait time given in seconds.
-pub(crate) fn wait(seconds: f64) -> Result<Duration, Problem> {
+pub fn wait(seconds: f64) -> Result<Duration, Problem> {
     let allowed = (0.0..=WAIT_S_MAX).contains(&seconds);
     let wait = Duration::try_from_secs_f64(seconds).ok();
     wait.filter(|_| allowed).ok_or_else(|| {
@@ -187,14 +205,14 @@ pub(crate) fn wait(seconds: f64) -> Result<Duration, Problem> {
 }
 
 /// Decodes and validates the name in a path segment.
-pub(crate) fn name(segment: &str) -> Result<String, Problem> {
+pub fn name(segment: &str) -> Result<String, Problem> {
     let name = percent_decode(segment)?;
     check_name(&String::from_utf8_lossy(&name))?;
     String::from_utf8(name.into_owned()).map_err(|_| bad_name())
 }
 
 /// Validates a name.
-pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
+pub fn check_name(name: &str) -> Result<(), Problem> {
     let allowed = (1..=NAME_BYTES_MAX).contains(&name.len());
     match allowed && !name.bytes().any(|byte| byte.is_ascii_control()) {
         true => Ok(()),

@@ -17,7 +17,8 @@ const CHANGED: &[Code] = &[
     Code::RootNeeded,
 ];
 
-pub(crate) fn operations() -> Vec<Operation> {
+/// Returns the operations of this module.
+pub fn operations() -> Vec<Operation> {
     let mut all = of_auth();
     all.push(own_permissions());
     all.extend(of_users());

@@ -11,7 +11,8 @@ mod usage;
 pub(crate) use self::query::ActivityQuery;
 use crate::openapi::Operation;
 
-pub(crate) fn operations() -> Vec<Operation> {
+/// Returns the operations of this module.
+pub fn operations() -> Vec<Operation> {
     vec![
         traffic::operation(),
         usage::operation(),

@@ -20,7 +20,8 @@ use super::{body, lease, times};
 /// The maximum number of keys that one request reads from each revision.
 const PAGE_KEYS: usize = 1000;
 
-pub(super) fn operations() -> Vec<Operation> {
+/// Returns the operations of this module.
+pub fn operations() -> Vec<Operation> {
     vec![
         openapi::post("undo", "/v1/undo", "Returns the keys of a prefix to an earlier state").handler(undo)
             .long()

@@ -2,23 +2,28 @@
 
 use futures::future::{BoxFuture, TryFutureExt as _};
 use http::Response;
-use schemars::{JsonSchema, SchemaGenerator};
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::call::HttpCall;
-use crate::openapi::SchemaFn;
 use crate::problem::Problem;
 use crate::reply::{self, Answer, Body, Reply};
 
-pub(crate) type Handled = Result<Response<Body>, Problem>;
+/// Returns the schema of a type, and adds the schemas that it refers to to the generator.
+pub type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
+
+/// The result of a handler.
+pub type Handled = Result<Response<Body>, Problem>;
 
 /// The parameters of a path, in order. Unused entries are empty.
-pub(crate) type PathParams<'a> = [&'a str; 2];
+pub type PathParams<'a> = [&'a str; 2];
 
-pub(crate) type BoxedHandler =
+/// A handler whose type is erased.
+pub type BoxedHandler =
     Box<dyn for<'a> Fn(HttpCall<'a>, PathParams<'a>) -> BoxFuture<'a, Handled> + Send + Sync>;
 
 /// An `async fn` that takes the request and the `N` parameters of its path.
-pub(crate) trait HandlerFn<'a, const N: usize> {
+pub trait HandlerFn<'a, const N: usize> {
+    /// Calls the function.
     fn start(&self, call: HttpCall<'a>, path: PathParams<'a>) -> BoxFuture<'a, Handled>;
 
     /// Returns the schema of the JSON body, if the type of the output determines it.
@@ -68,9 +73,11 @@ where
 }
 
 /// A buffered or a streaming response.
-pub(crate) trait HandlerOutput: 'static {
+pub trait HandlerOutput: 'static {
+    /// The schema of the JSON body, if the type determines it.
     const SCHEMA: Option<SchemaFn> = None;
 
+    /// Converts the output into a response.
     fn into_response(self) -> Response<Body>;
 }
 

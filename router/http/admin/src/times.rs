@@ -20,7 +20,8 @@ use super::reply::Reply;
 /// The longest wait for optional times, so that a history stays readable while the placement group has no quorum.
 const OPTIONAL_WAIT_MAX: Duration = Duration::from_secs(2);
 
-pub(super) fn operations() -> Vec<Operation> {
+/// Returns the operations of this module.
+pub fn operations() -> Vec<Operation> {
     vec![
         openapi::get("list_times", "/v1/times", "Lists when revisions were granted").handler(list)
             .more(
@@ -63,15 +64,11 @@ fn not_recorded() -> Problem {
 }
 
 /// The times of some revisions, as far as they are known.
-pub(super) struct KnownTimes(pub(super) Vec<TimeMark>);
+pub struct KnownTimes(pub Vec<TimeMark>);
 
 impl KnownTimes {
     /// Looks up revisions. A failed lookup yields no times.
-    pub(super) async fn of(
-        frontend: &Frontend,
-        revisions: Vec<u64>,
-        deadline: Instant,
-    ) -> KnownTimes {
+    pub async fn of(frontend: &Frontend, revisions: Vec<u64>, deadline: Instant) -> KnownTimes {
         if revisions.is_empty() {
             return KnownTimes(Vec::new());
         }
@@ -85,7 +82,7 @@ impl KnownTimes {
     }
 
     /// Writes the `time` of a revision. If only a span is known, `time` is its end and `earliest_time` its start.
-    pub(super) fn write(&self, object: &mut ObjectWriter<'_>, revision: u64) {
+    pub fn write(&self, object: &mut ObjectWriter<'_>, revision: u64) {
         let mark = self
             .0
             .get(self.0.partition_point(|mark| mark.revision < revision));

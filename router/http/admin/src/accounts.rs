@@ -19,7 +19,7 @@ use caucus_http_types::accounts::{
 use http::header::SET_COOKIE;
 use http::{HeaderMap, HeaderValue, StatusCode};
 
-pub(super) use self::described::operations;
+pub use self::described::operations;
 use super::call::{HttpCall, require};
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, Answer, Reply};
@@ -117,7 +117,7 @@ async fn token(call: HttpCall<'_>) -> Result<(String, u64), Problem> {
 
 /// A request extension that marks requests received over TLS.
 #[derive(Clone, Copy)]
-pub(super) struct Encrypted;
+pub struct Encrypted;
 
 fn set_cookie(headers: &mut HeaderMap, cookie: &str) -> Result<(), Problem> {
     let cookie = HeaderValue::from_str(cookie);

@@ -4,15 +4,12 @@ mod contents;
 mod metadata;
 mod state;
 
-use std::sync::Arc;
-
 use caucus_access::{EntryGuard, EntryWriter, RESTORED_REVISION_MAX};
 use caucus_api::backup::{self, GUARD_HEADER, MEDIA_TYPE};
 use caucus_http_types::backup::{
     RestoreBegin, RestoreBegun, RestoredEntries, RestoredEntry, ScheduledBackups,
 };
 use caucus_ring::Revision;
-use futures::future::BoxFuture;
 use serde_json::json;
 
 use super::body;
@@ -21,14 +18,11 @@ use super::openapi::{self, Operation};
 use super::problem::{Code, Problem};
 use super::reply::Reply;
 
-/// Returns the status of the cluster's scheduled backups, as the body of `GET /v1/backups`.
-pub type Backups =
-    Arc<dyn Fn() -> BoxFuture<'static, Result<ScheduledBackups, String>> + Send + Sync>;
-
 /// The maximum body size of `POST /v1/restore`. It fits the largest entry, or many small ones.
 const RESTORED_BYTES_MAX: usize = backup::ENTRY_BYTES_MAX + (2 << 20);
 
-pub(super) fn operations() -> Vec<Operation> {
+/// Returns the operations of this module.
+pub fn operations() -> Vec<Operation> {
     let entries = "Streams all keys at a revision, or all changes after a revision";
     let list = "Lists the cluster's scheduled backups";
     vec![
@@ -49,7 +43,8 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-pub(super) fn restore_operations() -> Vec<Operation> {
+/// Returns the operations of this module.
+pub fn restore_operations() -> Vec<Operation> {
     let begin = "Prepares an empty store for a restore";
     let restore = "Applies the puts and deletes of a backup";
     vec![

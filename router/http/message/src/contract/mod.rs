@@ -3,11 +3,8 @@
 //! Each operation declares its contract, and the dispatcher enforces it. The defaults are safe: an operation that declares
 //! nothing refuses preconditions and has its response recorded.
 
-mod detached;
 mod fields;
 mod malformed;
-mod replay;
-mod seals;
 
 use bytes::Bytes;
 use caucus_api::ConditionKind;
@@ -16,9 +13,7 @@ use http::header::HeaderName;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 
-pub(crate) use self::detached::{AbandonedWrites, ClientDisconnect};
-pub(crate) use self::fields::BodyShapes;
-pub(crate) use self::replay::ResponseRecorder;
+pub use self::fields::BodyShapes;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem, invalid};
 use crate::query::Query;
@@ -30,7 +25,7 @@ const WARNING: HeaderName = HeaderName::from_static("caucus-warning");
 /// What a write does with `If-Match` and `If-None-Match`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum PreconditionUse {
+pub enum PreconditionUse {
     /// The handler evaluates them.
     Evaluated,
     /// The write changes only a target that exists, which satisfies `If-Match: *`.
@@ -39,6 +34,7 @@ pub(crate) enum PreconditionUse {
     Absent,
     /// The operation changes nothing, so no instruction can be violated.
     ReadOnly,
+    /// The write refuses all preconditions.
     #[default]
     Refused,
 }
@@ -46,7 +42,7 @@ pub(crate) enum PreconditionUse {
 /// What a write does with `Idempotency-Key`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum IdempotencyUse {
+pub enum IdempotencyUse {
     /// The handler stores the key in the transaction of the write.
     Atomic,
     /// The dispatcher claims the request and records a successful response. A retry runs if the claim has expired.
@@ -56,28 +52,31 @@ pub(crate) enum IdempotencyUse {
     AtMostOnce,
     /// Each retry runs, as a keepalive must.
     Repeated,
+    /// The write refuses the header.
     Refused,
 }
 
 /// The declarations of one operation.
 #[derive(Default)]
-pub(crate) struct WriteContract {
-    pub(crate) preconditions: PreconditionUse,
-    pub(crate) idempotency: IdempotencyUse,
+pub struct WriteContract {
+    /// The use of `If-Match` and `If-None-Match`.
+    pub preconditions: PreconditionUse,
+    /// The use of `Idempotency-Key`.
+    pub idempotency: IdempotencyUse,
     /// The query parameters that select another write, whose response is recorded. The first match applies.
-    pub(crate) variants: Vec<(&'static str, PreconditionUse)>,
+    pub variants: Vec<(&'static str, PreconditionUse)>,
     /// `None` if the body is a value, or if its parser rejects all unknown fields.
-    pub(crate) body: Option<BodyShapes>,
+    pub body: Option<BodyShapes>,
     /// Whether the handler fails for malformed JSON. Any other handler ignores such a body.
-    pub(crate) requires_json: bool,
+    pub requires_json: bool,
     /// The size limit of the body, if it is not the default.
-    pub(crate) body_bytes_max: Option<usize>,
+    pub body_bytes_max: Option<usize>,
 }
 
 impl WriteContract {
     /// Gives an outcome to an administrative write that was interrupted. Its handler may have failed while it waited for the
     /// placement group.
-    pub(crate) fn with_outcome(&self, mut problem: Problem) -> Problem {
+    pub fn with_outcome(&self, mut problem: Problem) -> Problem {
         if self.preconditions != PreconditionUse::ReadOnly
             && matches!(problem.code, Code::Unavailable | Code::Deadline)
             && matches!(problem.outcome, None | Some(Outcome::Read))
@@ -89,7 +88,7 @@ impl WriteContract {
 
     /// Refuses the instructions that the write would violate. Returns the use of the request's idempotency key if the
     /// dispatcher must act on it, and the parts of the request that have no effect.
-    pub(crate) async fn admit(
+    pub async fn admit(
         &self,
         parts: &Parts,
         query: &Query,
@@ -160,7 +159,7 @@ impl PreconditionUse {
 }
 
 /// Runs the steps of a write. Any error after a change has an unknown outcome, whatever the failed step reports.
-pub(crate) async fn run_steps<T>(
+pub async fn run_steps<T>(
     steps: impl Future<Output = Result<T, Problem>> + Unpin,
 ) -> Result<T, Problem> {
     match caucus_access::changes::track(steps).await {
@@ -171,15 +170,15 @@ pub(crate) async fn run_steps<T>(
 
 /// The parts of a request that have no effect.
 #[derive(Default)]
-pub(crate) struct IgnoredParts {
+pub struct IgnoredParts {
     /// The names of fields and headers.
-    pub(crate) names: Vec<String>,
+    pub names: Vec<String>,
     has_malformed_body: bool,
 }
 
 impl IgnoredParts {
     /// Reports the parts in the headers of a successful response.
-    pub(crate) fn report(&self, headers: &mut HeaderMap) {
+    pub fn report(&self, headers: &mut HeaderMap) {
         if !self.names.is_empty()
             && let Ok(names) = HeaderValue::try_from(self.names.join(", "))
         {

@@ -6,7 +6,7 @@
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Value, json};
 
-use crate::stream::NDJSON;
+use crate::media::NDJSON;
 
 pub(super) const EVENTS: &str = "text/event-stream";
 
