@@ -21,6 +21,7 @@ fn a_recorded_write_runs_once() {
     abandoned_fetch_releases_its_claim(&cluster, client);
     write_outlives_its_client(&cluster, client);
     holds_and_restores_are_replayed(client);
+    the_deletion_of_a_user_is_replayed(client);
     enable_auth(&cluster.endpoints());
     only_the_same_user_gets_a_replay(client);
 }
@@ -92,6 +93,13 @@ fn holds_and_restores_are_replayed(client: &mut Client) {
         let abandoned = client.post(state, &json!({"state": "abandoned"}));
         assert_eq!(abandoned.done()["prefixes"], unfinished);
     }
+}
+
+fn the_deletion_of_a_user_is_replayed(client: &mut Client) {
+    client.put("/v1/users/bob", &json!({})).done();
+    let mut delete = || client.request("DELETE", "/v1/users/bob", &[KEY], b"");
+    let [first, retry] = [delete(), delete()].map(|it| it.expect("a response").done());
+    assert_eq!(first, retry);
 }
 
 fn only_the_same_user_gets_a_replay(client: &mut Client) {

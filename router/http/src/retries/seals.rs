@@ -127,5 +127,6 @@ fn without_wait(path: &str, body: &[u8]) -> Option<Vec<u8>> {
 fn may_set_password(path: &str, body: &[u8]) -> bool {
     let has_none = |user: Value| user.is_object() && user["password"].is_null();
     path.starts_with("/v1/users/")
+        && !body.is_empty()
         && !serde_json::from_slice::<Value>(strip_bom(body)).is_ok_and(has_none)
 }
