@@ -96,6 +96,11 @@ impl Audit {
         })
     }
 
+    /// Returns whether all lines so far are written before the deadline.
+    pub async fn flush(&self, deadline: Instant) -> bool {
+        self.confirm(deadline).await.is_ok()
+    }
+
     /// Queues the line of a confirmed change.
     pub(super) fn push_change(&self, line: Value) {
         self.push(line, None);

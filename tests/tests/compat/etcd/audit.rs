@@ -101,4 +101,15 @@ fn changes_are_refused_while_the_audit_log_is_unwritable() {
         fs::read_to_string(&audit).is_ok_and(|text| text.contains("accepted"))
             && client.get("/v1/cluster").done()["status"] == "healthy"
     });
+
+    // The task of a lock's waiter outlives the client port, and must not delay the flush.
+    let (acquire, body) = ("/v1/locks/l/acquire", json!({"ttl": 600, "wait": 600}));
+    client.post(acquire, &body).done();
+    let _waiter = cluster.client(1).post_in_background(acquire, body);
+    wait_until("the waiter", LIMIT, || {
+        kv::list(&mut client, "/@lock/l/").len() == 2
+    });
+    cluster.down();
+    let log = cluster.log_output(1);
+    assert!(!log.contains("last lines may be missing"), "{log}");
 }

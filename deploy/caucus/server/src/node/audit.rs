@@ -11,8 +11,7 @@ use caucus_metrics::BackgroundTask;
 use caucus_router::Router;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
-use tokio::task::JoinHandle;
-use tokio::time::timeout;
+use tokio::time::Instant;
 
 /// The disk space that is allocated beyond the end of the file, for the lines of the changes in flight.
 const RESERVE_BYTES: u64 = 1 << 20;
@@ -28,9 +27,6 @@ pub(super) struct AuditFile {
     /// The length of the part of `pending` that the file already has.
     written: usize,
 }
-
-/// The task that writes the audit log.
-pub(super) struct AuditWriter(JoinHandle<()>);
 
 impl AuditFile {
     /// Opens the audit log. Returns `None` if no file is configured.
@@ -51,7 +47,7 @@ impl AuditFile {
     }
 
     /// Starts the writer, which reports its failures to the router's readiness and to the cluster's health.
-    pub(super) fn start(mut self, router: Router) -> (Audit, AuditWriter) {
+    pub(super) fn start(mut self, router: Router) -> Audit {
         let on_change = move |cause: Option<String>| {
             match &cause {
                 Some(cause) => {
@@ -66,7 +62,8 @@ impl AuditFile {
                 .inspect_err(|_| BackgroundTask::Audit.count_failure())
         };
         let (audit, writing) = Audit::new(append, on_change);
-        (audit, AuditWriter(tokio::spawn(writing)))
+        tokio::spawn(writing);
+        audit
     }
 
     /// Writes the pending lines and these, and checks that more lines will fit.
@@ -114,12 +111,10 @@ impl AuditFile {
     }
 }
 
-impl AuditWriter {
-    /// Waits until the remaining lines are written.
-    pub(super) async fn end(self) {
-        if timeout(FLUSH_TIMEOUT, self.0).await.is_err() {
-            tracing::warn!("timed out flushing the audit file; its last lines may be missing");
-        }
+/// Waits until the remaining lines are written. Background tasks may still have senders.
+pub(super) async fn flush(audit: &Audit) {
+    if !audit.flush(Instant::now() + FLUSH_TIMEOUT).await {
+        tracing::warn!("failed to flush the audit file; its last lines may be missing");
     }
 }
 

@@ -327,9 +327,9 @@ async fn serve_clients(
         let serving = probes.serve_without_router(client_port, shutdown.clone());
         return serving.await;
     }
-    let (audit, log) = audit.map(|file| file.start(router.clone())).unzip();
+    let log = audit.map(|file| file.start(router.clone()));
     let sampler = tokio::spawn(router.clone().sample_revisions());
-    let frontend = Frontend::new(router, roles.auth_cache.clone(), audit);
+    let frontend = Frontend::new(router, roles.auth_cache.clone(), log.clone());
     probes.observe_usage(&frontend, activity);
     frontend.set_activity(activity.clone());
     _ = frontend.extension::<FollowerSlot>().0.set(follower.clone());
@@ -369,7 +369,7 @@ async fn serve_clients(
         tracing::warn!(%error, "a background task did not exit cleanly");
     }
     if let Some(log) = log {
-        log.end().await;
+        audit::flush(&log).await;
     }
 }
 
