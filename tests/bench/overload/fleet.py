@@ -2,6 +2,8 @@
 
 import contextlib
 import json
+import os
+import pathlib
 import select
 import subprocess
 from collections.abc import Iterator
@@ -13,6 +15,7 @@ from lib.pyharness.system import Failed, die_with_parent
 
 MARGIN_S = 180
 TTL_S = 10
+PREFERRED_NICE = -10
 
 
 class Fleet:
@@ -32,6 +35,14 @@ class Fleet:
 
     def cpu_seconds(self) -> float:
         return machine.cpu_seconds(self.process.pid)
+
+    def prefer(self) -> None:
+        """Lets the clients run before the servers, as on a machine of their own. This requires root."""
+        for thread in os.listdir(f"/proc/{self.process.pid}/task"):
+            os.setpriority(os.PRIO_PROCESS, int(thread), PREFERRED_NICE)
+        # A kernel with autogroups first divides the CPU between sessions.
+        if (group := pathlib.Path(f"/proc/{self.process.pid}/autogroup")).exists():
+            group.write_text(str(PREFERRED_NICE))
 
 
 @contextlib.contextmanager

@@ -41,6 +41,7 @@ class Members:
     def start(self) -> None:
         with self.lock:
             sign_in(self.clients, self.cluster)
+        self.clients.prefer()
         self.announce_nodes()
         self.run("start-members", clients=self.count)
 
