@@ -25,6 +25,7 @@ mod fencing;
 mod greeting;
 mod last_known;
 mod observer;
+mod overload;
 mod parts;
 mod placement;
 mod placement_replica;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use caucus_engine::{Engine, Stats};
+use caucus_metrics::overload::OverloadSample;
 use caucus_peer::{Listener, Net};
 use caucus_placement::planner::PlannerLimits;
 use caucus_placement::{Bootstrap, Voter, liveness};
@@ -96,6 +97,8 @@ pub struct NodeHooks {
     pub is_certificate_expired: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Returns the connection limits that the client ports have reached.
     pub reached_connection_limits: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
+    /// Returns the signs of overload since the previous call. The counts belong to a process, which simulated nodes share.
+    pub take_overload_sample: fn() -> OverloadSample,
 }
 
 /// The dependencies from which a node is built.

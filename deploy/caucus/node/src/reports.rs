@@ -1,6 +1,6 @@
 //! The node's report, which is sent to the placement leader every second.
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_api::health::Kind;
@@ -15,12 +15,14 @@ use caucus_raft::{CorruptReplica, Group};
 use caucus_ring::{FormatLevel, GroupId, NodeId};
 use caucus_router::WatchLag;
 use caucus_shard::Shard;
+use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
 use crate::consistency::Checker;
 use crate::context::NodeContext;
 use crate::observer::usage_by_group;
+use crate::overload::OverloadWindow;
 use crate::{Serving, catch_up};
 
 /// The release version, which all crates of the workspace share.
@@ -44,6 +46,7 @@ pub(crate) struct Reporter {
     pub(crate) serving: Serving,
     pub(crate) checker: Arc<Checker>,
     pub(crate) is_catching_up: AtomicBool,
+    pub(crate) overload: Mutex<OverloadWindow>,
 }
 
 impl Reporter {
@@ -70,6 +73,7 @@ impl Reporter {
         let (mut counted, mut delivered) = (Instant::now(), Instant::now());
         for number in 1_u32.. {
             tick.tick().await;
+            self.overload().push((context.hooks.take_overload_sample)());
             let stats = context.engine.recent_stats();
             let load = match &serving.shard {
                 Some(shard) if number.is_multiple_of(LOAD_EVERY) => {
@@ -181,14 +185,24 @@ impl Reporter {
             set_aside_groups: self.set_aside_groups(),
             set_aside_bytes: self.set_aside_bytes(),
             check_impairment: self.check_impairment(),
+            overload: self.overload().report(self.level()),
         };
         self.add_corrupt_replicas(&mut about);
         about
     }
 
+    fn overload(&self) -> MutexGuard<'_, OverloadWindow> {
+        self.overload.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Returns the cluster's format level, or 0 without a map.
+    fn level(&self) -> u32 {
+        let map = self.serving.router.map();
+        map.map_or(0, |map| map.pending().level)
+    }
+
     fn lagging_watches(&self) -> Option<LaggingWatches> {
-        let router = &self.serving.router;
-        reportable_lag(&router.watch_lag(), router.map()?.pending().level)
+        reportable_lag(&self.serving.router.watch_lag(), self.level())
     }
 
     fn check_impairment(&self) -> Option<CheckImpairment> {
@@ -226,9 +240,8 @@ impl Reporter {
     }
 
     fn reached_connection_limits(&self) -> Vec<String> {
-        let map = self.serving.router.map();
-        let level = map.map_or(0, |map| map.pending().level);
-        reportable_limits((self.context.hooks.reached_connection_limits)(), level)
+        let reached = (self.context.hooks.reached_connection_limits)();
+        reportable_limits(reached, self.level())
     }
 
     /// Lists the replicas that need a rebuild, including those that could not start.

@@ -166,6 +166,7 @@ impl RunningNode {
             serving: serving.clone(),
             checker,
             is_catching_up: true.into(),
+            overload: Default::default(),
         };
         context.spawn(reporter.run());
         context.roles.0.store(Some(Arc::new(serving.clone())));

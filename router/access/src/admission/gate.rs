@@ -3,6 +3,7 @@
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use caucus_metrics::overload::count_received;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::Ordering::Relaxed;
 use caucus_sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -129,6 +130,7 @@ impl AdmissionGate {
     }
 
     fn enter(&self, class: AdmissionClass, arrived: Instant) -> AdmissionPermit<'_> {
+        count_received();
         let state = &*self.0;
         let timeout = match class {
             AdmissionClass::Ordinary(timeout) => timeout,

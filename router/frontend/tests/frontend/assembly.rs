@@ -101,6 +101,7 @@ pub(crate) fn hooks() -> NodeHooks {
         backup_failure: Arc::new(|| None),
         is_certificate_expired: Arc::new(|| false),
         reached_connection_limits: Arc::new(Vec::new),
+        take_overload_sample: Default::default,
     }
 }
 

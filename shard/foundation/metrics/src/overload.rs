@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use caucus_sync::atomic::AtomicU64;
+use caucus_sync::atomic::Ordering::Relaxed;
 use metrics::{Counter, Histogram, counter, histogram};
 
 crate::table! {
@@ -13,6 +15,34 @@ crate::table! {
     SUPPRESSED_RETRIES = describe_counter "caucus_overload_suppressed_retries_total" in Count;
     /// Listings that shared the read of an identical listing
     SHARED_LISTINGS = describe_counter "caucus_overload_shared_listings_total" in Count;
+}
+
+/// The shortest wait that [`QueueSample`] records. Shorter waits write no shared memory.
+const LONG_WAIT: Duration = Duration::from_secs(1);
+
+// The counts since the last `take_sample`. The recorder's series cannot be read back.
+static RECEIVED: AtomicU64 = AtomicU64::new(0);
+static SHED_REQUESTS: [AtomicU64; QUEUES.len()] = [const { AtomicU64::new(0) }; QUEUES.len()];
+static LONG_WAITS_MS: [AtomicU64; QUEUES.len()] = [const { AtomicU64::new(0) }; QUEUES.len()];
+
+/// The signs of overload in this process since the previous sample.
+#[derive(Debug, Default)]
+pub struct OverloadSample {
+    /// The requests that clients have sent to this node.
+    pub received: u64,
+    /// One entry for each kind of queue.
+    pub queues: Vec<QueueSample>,
+}
+
+/// The part of an [`OverloadSample`] for one kind of queue.
+#[derive(Debug, Clone, Copy)]
+pub struct QueueSample {
+    /// The value of the label `queue`.
+    pub name: &'static str,
+    /// The refused and dropped requests, except those that their callers have abandoned.
+    pub shed: u64,
+    /// The longest wait if it has reached a second, and otherwise 0.
+    pub long_wait_ms: u64,
 }
 
 /// The reason why a queue did not execute a request.
@@ -45,6 +75,7 @@ macro_rules! queues {
         }
 
         const QUEUES: &[RequestQueue] = &[$(RequestQueue::$variant),*];
+        const LABELS: &[&str] = &[$($label),*];
 
         impl RequestQueue {
             fn delays(self) -> Histogram {
@@ -83,11 +114,35 @@ impl RequestQueue {
     /// Records a wait. Each call looks up the series, so a fast path records only the longest wait of a round.
     pub fn record_delay(self, delay: Duration) {
         self.delays().record(delay.as_secs_f64());
+        if delay >= LONG_WAIT {
+            LONG_WAITS_MS[self as usize].fetch_max(delay.as_millis() as u64, Relaxed);
+        }
     }
 
     /// Counts a request that the queue refused or dropped.
     pub fn count_shed(self, cause: ShedCause) {
         self.shed(cause).increment(1);
+        if cause != ShedCause::Abandoned {
+            SHED_REQUESTS[self as usize].fetch_add(1, Relaxed);
+        }
+    }
+}
+
+/// Counts a client's request at the node's entry.
+pub fn count_received() {
+    RECEIVED.fetch_add(1, Relaxed);
+}
+
+/// Returns the current sample, and starts the next one.
+pub fn take_sample() -> OverloadSample {
+    let queues = LABELS.iter().enumerate().map(|(index, name)| QueueSample {
+        name,
+        shed: SHED_REQUESTS[index].swap(0, Relaxed),
+        long_wait_ms: LONG_WAITS_MS[index].swap(0, Relaxed),
+    });
+    OverloadSample {
+        received: RECEIVED.swap(0, Relaxed),
+        queues: queues.collect(),
     }
 }
 

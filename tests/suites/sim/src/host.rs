@@ -471,5 +471,6 @@ fn hooks() -> NodeHooks {
         backup_failure: Arc::new(|| None),
         is_certificate_expired: Arc::new(|| false),
         reached_connection_limits: Arc::new(Vec::new),
+        take_overload_sample: Default::default,
     }
 }

@@ -446,6 +446,7 @@ fn hooks(
         backup_failure: Arc::new(move || failure.as_ref()?.borrow().clone()),
         is_certificate_expired: Arc::new(move || acceptor.as_deref().is_some_and(is_expired)),
         reached_connection_limits: Arc::new(move || connections.reached_limits()),
+        take_overload_sample: caucus_metrics::overload::take_sample,
     }
 }
 

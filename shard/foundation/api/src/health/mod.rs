@@ -15,6 +15,7 @@ mod disks;
 mod following;
 mod holds;
 mod idempotency;
+mod overload;
 mod problems;
 mod progress;
 mod redundancy;

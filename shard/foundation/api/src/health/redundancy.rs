@@ -97,6 +97,7 @@ impl<'a> View<'a> {
             .chain(self.set_aside_data())
             .chain(self.idempotency_rate())
             .chain(self.lasting_watch_lag())
+            .chain(self.overload())
             .collect()
     }
 

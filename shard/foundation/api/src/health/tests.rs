@@ -13,7 +13,7 @@ use caucus_ring::{
 
 use super::{Access, HealthProblem, Kind, Status, View};
 use crate::placement::{
-    Contact, HealthSummary, LaggingWatches, NodeReport, NodeStatus, ReplicaReport,
+    Contact, HealthSummary, LaggingWatches, NodeReport, NodeStatus, Overload, ReplicaReport,
 };
 
 const GROUP: GroupId = GroupId(1);
@@ -283,6 +283,31 @@ fn lasting_watch_lag_is_a_warning_that_blocks_no_restart() {
     reports.node(3).silent_ms = 5000;
     let one = "1 watch is behind on node 2, the oldest for 10 s";
     assert_eq!(shown(&reports), (lag(1, 10_000), one.to_owned()));
+}
+
+#[test]
+fn overload_is_a_warning_that_names_its_nodes_and_queues() {
+    let (map, mut reports) = (map(3), Reports::healthy(3));
+    let warnings = |reports: &Reports| View::new(&map, Some(&reports.0)).warnings();
+    let overload = |queue: &str, shed_requests, long_wait_ms| Overload {
+        queues: vec![queue.to_owned()],
+        shed_requests,
+        long_wait_ms,
+    };
+    assert!(warnings(&reports).is_empty());
+    reports.about(1).overload = Some(overload("admission", 0, 2500));
+    reports.about(3).overload = Some(overload("write", 700, 0));
+    let both = warnings(&reports).remove(0);
+    let problem = "nodes 1, 3 are overloaded: 700 recent requests were refused or dropped, and requests have waited for up to 2.5 s";
+    assert_eq!((both.kind, &*both.problem), ("overloaded", problem));
+    assert!(both.advice.contains("`admission`, spread the clients"));
+    assert!(both.advice.contains("`write`, check the disks"));
+    assert!(reports.problems().is_empty());
+    assert_eq!(reports.reasons_not_to_stop(1), "");
+
+    reports.node(3).silent_ms = 5000;
+    let problem = "node 1 is overloaded: requests have waited for up to 2.5 s";
+    assert_eq!(warnings(&reports)[0].problem, problem);
 }
 
 #[test]
