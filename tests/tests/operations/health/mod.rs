@@ -1,6 +1,7 @@
 //! Health reports and readiness agree with what the cluster does, and the documented rolling restart is safe.
 
 mod disks;
+mod overload;
 mod probes;
 mod rolling_restart;
 mod states;
