@@ -231,6 +231,10 @@ impl Lessor {
             }
             let done = self.txns.run_local_txn(all(ends), term, deadline).await?;
             let problem = done.problem.map(|problem| problem.kind());
+            // A revocation has ended a lease first. The expiry ends the rest of its batch individually.
+            if !awaits_copies && problem == Some(ProblemKind::LeaseNotFound) {
+                return Ok(done.revision);
+            }
             let can_wait = awaits_copies && Instant::now() + RETRY_DELAY < until;
             if !can_wait || problem != Some(ProblemKind::LeaseHasKeys) {
                 return did(&done).map(|()| done.revision);

@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use caucus_api::Failure;
 use caucus_metrics::BackgroundTask;
 use caucus_sync::Backoff;
 use tokio::time::{Instant, sleep, timeout};
@@ -81,8 +82,7 @@ impl Lessor {
             }
             let deadline = Instant::now() + BATCH_TIMEOUT;
             if let Err(failure) = self.end(term, &some, EndCause::Expiry, deadline).await {
-                let group = self.replica.group.id();
-                BackgroundTask::LeaseExpiry.retries(format_args!("group {group}: {failure}"));
+                self.report_failure(&some, &failure);
             }
             for lease in some {
                 if self.lease(lease.0, lease.1).is_some() {
@@ -122,16 +122,24 @@ impl Lessor {
             };
             match ended {
                 Ok(_) => break,
-                Err(failure) => {
-                    let group = self.replica.group.id();
-                    let id = lease.0;
-                    BackgroundTask::LeaseExpiry
-                        .retries(format_args!("lease {id:x} of group {group}: {failure}"));
-                }
+                Err(failure) => self.report_failure(&leases, &failure),
             }
             sleep(backoff.next_delay()).await;
         }
         self.settle();
+    }
+
+    /// Counts a failed step, unless a move of a lease has interrupted it. The lease's next home continues the work.
+    pub(super) fn report_failure(&self, leases: &[LeaseToEnd], failure: &Failure) {
+        let ids = leases.iter().map(|(id, _)| *id);
+        if matches!(failure, Failure::Moved { .. }) && self.are_at_home(ids).is_err() {
+            return;
+        }
+        let (task, group) = (BackgroundTask::LeaseExpiry, self.replica.group.id());
+        match leases {
+            [(id, _)] => task.retries(format_args!("lease {id:x} of group {group}: {failure}")),
+            _ => task.retries(format_args!("group {group}: {failure}")),
+        }
     }
 
     /// Returns the groups that the end of a lease needs.

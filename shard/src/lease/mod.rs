@@ -30,7 +30,6 @@ use std::time::Duration;
 use caucus_api::shard::{Lease, LeaseStep, Operation, Txn};
 use caucus_api::txn::lease_step;
 use caucus_api::{Failure, LeaseStepKind, TxnOp};
-use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_raft::Leadership;
 use caucus_state::Scope;
@@ -211,7 +210,7 @@ impl Lessor {
             .run_local_txn(all(vec![TxnOp::Lease(step).into()]), term, deadline)
             .await;
         let recorded = done
-            .inspect_err(|failure| BackgroundTask::LeaseExpiry.retries(failure))
+            .inspect_err(|failure| self.report_failure(&[(id, grant)], failure))
             .is_ok_and(|done| done.problem.is_none())
             .then_some(rest);
         self.with(term, |expiry| expiry.checkpointed(id, grant, recorded));

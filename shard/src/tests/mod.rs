@@ -7,6 +7,7 @@ mod idempotency_keys;
 mod impossible;
 mod ingest;
 mod leaders;
+mod lease_failures;
 mod lease_listing;
 mod leases;
 mod limits;
