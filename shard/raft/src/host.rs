@@ -15,6 +15,7 @@ use caucus_metrics::BackgroundTask;
 use caucus_peer::Peers;
 use caucus_planted as planted;
 use caucus_sync::Mutex;
+use caucus_sync::atomic::AtomicBool;
 use futures::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy};
 use tokio::task::JoinHandle;
@@ -77,6 +78,8 @@ pub struct Host {
     recovery: Recovery,
     /// The replicas whose last start failed because of their data, with the cause.
     failed_starts: Mutex<BTreeMap<(u32, u64), String>>,
+    /// Whether any start of a replica has failed, for whatever cause.
+    has_failed_start: AtomicBool,
     /// The read errors of each replica that was started, until its removal.
     read_errors: Mutex<BTreeMap<(u32, u64), ReadErrors>>,
     shutdown: CancellationToken,
@@ -119,6 +122,7 @@ impl Host {
             groups: Mutex::new(BTreeMap::new()),
             recovery: Recovery::default(),
             failed_starts: Mutex::default(),
+            has_failed_start: AtomicBool::new(false),
             read_errors: Mutex::default(),
             shutdown: CancellationToken::new(),
         });

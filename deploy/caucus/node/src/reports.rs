@@ -186,6 +186,8 @@ impl Reporter {
             set_aside_bytes: self.set_aside_bytes(),
             check_impairment: self.check_impairment(),
             overload: self.overload().report(self.level()),
+            has_failed_start: self.context.host.has_failed_start()
+                && self.supports(FormatLevel::Release0_6),
         };
         self.add_corrupt_replicas(&mut about);
         about

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 
 use caucus_engine::SpaceState;
+use caucus_sync::atomic::Ordering::Relaxed;
 
 use super::Host;
 use crate::state::{CorruptionMonitor, ReadErrors};
@@ -73,8 +74,16 @@ impl Host {
         lasting.collect()
     }
 
+    /// Returns whether any replica has failed to start since the host was opened.
+    pub fn has_failed_start(&self) -> bool {
+        self.has_failed_start.load(Relaxed)
+    }
+
     /// Records the result of a start.
     pub(super) fn observe_start(&self, id: (u32, u64), started: &Result<Group, HostError>) {
+        if started.is_err() {
+            self.has_failed_start.store(true, Relaxed);
+        }
         if let Err(HostError::Engine(error)) = started {
             self.read_errors().entry(id).or_default().record(error);
         }
