@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_accounts::Access;
+use caucus_api::registry::{is_index_key, options_key};
 use caucus_api::shard::{Put, Txn, Write};
 use caucus_api::txn::for_each_operation;
 use caucus_api::{LeaseStepKind, TxnOp, WriteAction};
@@ -37,25 +38,6 @@ use crate::{Frontend, StepDemand, Upkeep};
 
 /// The number of leases whose keys one request reads concurrently.
 const LOOKUPS_MAX: usize = 32;
-
-/// The directory of the services recipe's index of health checks. An entry shares the lease of its instance.
-const CHECK_INDEX: &[u8] = b"/@checks/all/";
-
-/// Whether a key is an entry of the index, which only nodes write.
-pub fn is_index_key(key: &[u8]) -> bool {
-    key.starts_with(CHECK_INDEX)
-}
-
-/// Returns the key of the options of the service instance on a lease. Roles from release 0.5 may not cover that key, so
-/// the permission for the instance stands in for it.
-fn options_of_instance(keys: &[Bytes]) -> Option<Vec<u8>> {
-    const SERVICES: &[u8] = b"/@service/";
-    keys.iter().find_map(|key| {
-        let path = key.strip_prefix(SERVICES)?;
-        let (service, rest) = path.split_at(path.iter().position(|byte| *byte == b'/')?);
-        Some([SERVICES, service, b"/e/", rest.strip_prefix(b"/i/")?].concat())
-    })
-}
 
 /// An operation on an existing lease.
 #[derive(Debug, Clone)]
@@ -463,8 +445,9 @@ impl Frontend {
         if keys.is_empty() {
             return Ok(is_own || is_ownerless(lease));
         }
-        let options = options_of_instance(&keys);
-        let is_checked = |key: &Bytes| options.as_deref() != Some(&key[..]);
+        // Roles from release 0.5 may not cover the options of a service instance, so the permission for the instance applies.
+        let options = keys.iter().find_map(|key| options_key(key));
+        let is_checked = |key: &Bytes| options.as_ref() != Some(key);
         keys.retain(is_checked);
         Ok(match usage {
             Use::Drop => true,

@@ -86,7 +86,6 @@ pub use self::execute::ExecutedTxn;
 pub use self::forwarding::{ForwardPermit, ForwardedAction};
 pub use self::frontend::Frontend;
 pub use self::latched::LatchedUpdate;
-pub use self::leases::is_index_key;
 pub use self::limits::{LeaseSlot, StepCharge, Upkeep, UserCounters, WatchPermit};
 pub(crate) use self::limits::{StepDemand, UsageTracker};
 pub use self::metrics::describe as describe_metrics;

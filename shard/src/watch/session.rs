@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use caucus_api::interests::Interests;
 use caucus_api::shard::{Event, Follow, Followed, Interest, Span};
-use caucus_api::{Failure, ReplyBody};
+use caucus_api::{Failure, ReplyBody, registry};
 use caucus_planted as planted;
 use caucus_ring::{FormatLevel, Vnode, VnodeRanges};
 use caucus_state::Scope;
@@ -128,7 +128,7 @@ impl WatcherSession {
     /// not make the replica copy the large values of all other keys, so it reads its own from the history.
     pub(super) fn watches_only_the_registry(&self) -> bool {
         let mut spans = self.interests.iter().map(|(span, _)| span);
-        self.interests.len() == 1 && spans.all(|span| span.start == b"/@service/"[..])
+        self.interests.len() == 1 && spans.all(|span| span.start == registry::PREFIX)
     }
 
     /// Adds and removes interests.

@@ -148,11 +148,13 @@ async fn repair(
 
 #[cfg(test)]
 mod tests {
+    use caucus_api::registry::is_index_key;
+
     use super::*;
 
     #[test]
     fn lease_authorization_recognizes_index_keys() {
-        assert!(caucus_access::is_index_key(&index_key("web", "1")));
-        assert!(!caucus_access::is_index_key(&instance_key("web", "1")));
+        assert!(is_index_key(&index_key("web", "1")));
+        assert!(!is_index_key(&instance_key("web", "1")));
     }
 }

@@ -195,7 +195,16 @@ impl InstanceRecords {
 
 #[cfg(test)]
 mod tests {
+    use caucus_api::registry::options_key;
+
     use super::*;
+
+    #[test]
+    fn the_access_layer_derives_the_key_of_the_options() {
+        let keys = InstanceKeys::of("a/b", "1");
+        assert_eq!(options_key(&keys.instance), Some(keys.options));
+        assert_eq!(options_key(&keys.health), None);
+    }
 
     #[test]
     fn a_first_registration_keeps_its_revision_in_a_restore() {

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use caucus_access::{Frontend, Watches};
+use caucus_api::registry::PREFIX;
 use caucus_api::shard::Record;
 use caucus_ring::Revision;
 use caucus_router::watch::{WatchSpec, WatchUpdate};
@@ -15,7 +16,6 @@ use crate::mirror::{ended, prefix_range};
 use crate::place::name_of_segment;
 use crate::{Freshness, directory};
 
-const PREFIX: &str = "/@service/";
 const PAGE_KEYS: usize = 2000;
 
 /// A change to the registration or to the health of an instance.
@@ -42,9 +42,7 @@ pub enum InstanceUpdate {
 
 impl RegistryChange {
     fn parse(key: &[u8], record: Option<&Record>) -> Option<RegistryChange> {
-        let path = std::str::from_utf8(key).ok()?.strip_prefix(PREFIX)?;
-        let (service, rest) = path.split_once('/')?;
-        let (kind, id) = rest.split_once('/')?;
+        let (service, kind, id) = parse_key(key)?;
         let update = match kind {
             "e" => InstanceUpdate::Options(record.map(InstanceOptions::read).unwrap_or_default()),
             "i" => InstanceUpdate::Registration(record.and_then(Instance::read)),
@@ -55,11 +53,19 @@ impl RegistryChange {
             _ => return None,
         };
         Some(RegistryChange {
-            service: name_of_segment(service)?,
+            service,
             id: id.to_owned(),
             update,
         })
     }
+}
+
+/// Returns the service name, the kind of record and the instance ID of a key.
+pub(super) fn parse_key(key: &[u8]) -> Option<(String, &str, &str)> {
+    let path = std::str::from_utf8(key).ok()?.strip_prefix(PREFIX)?;
+    let (service, rest) = path.split_once('/')?;
+    let (kind, id) = rest.split_once('/')?;
+    Some((name_of_segment(service)?, kind, id))
 }
 
 /// Returns the key range of one service, or of all services.

@@ -48,6 +48,7 @@ mod liveness;
 pub mod quota;
 pub mod range;
 pub mod recovery;
+pub mod registry;
 pub mod relations;
 pub mod scan_cost;
 pub mod source;

@@ -4,20 +4,19 @@
 
 use prost::Message as _;
 
+use crate::range::RESPONSES;
 use crate::shard::lease_call::Call;
 use crate::shard::{List, Operation, Request, Txn, Write};
-use crate::{LeaseStepKind, RequestBody, TxnOp, WriteAction};
+use crate::{LeaseStepKind, RequestBody, TxnOp, WriteAction, registry};
 
-/// The prefix of recorded responses.
-const RESPONSES: &str = "/@request/";
 /// The prefixes of the keys by which recipes coordinate their clients, and of recorded responses.
-const COORDINATION: [&str; 6] = [
-    "/@barrier/",
-    "/@election/",
-    "/@lock/",
-    "/@member/",
+const COORDINATION: [&[u8]; 6] = [
+    b"/@barrier/",
+    b"/@election/",
+    b"/@lock/",
+    b"/@member/",
     RESPONSES,
-    "/@service/",
+    registry::PREFIX.as_bytes(),
 ];
 /// The maximum number of operations in a client's liveness transaction.
 const OPERATIONS_MAX: usize = 4;
@@ -85,14 +84,12 @@ impl Write {
 }
 
 fn coordinates(key: &[u8]) -> bool {
-    COORDINATION
-        .iter()
-        .any(|prefix| key.starts_with(prefix.as_bytes()))
+    COORDINATION.iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// Whether a heartbeat or a release may have to read the key first. Ordinary requests read the recorded responses.
 fn is_held(key: &[u8]) -> bool {
-    coordinates(key) && !key.starts_with(RESPONSES.as_bytes())
+    coordinates(key) && !key.starts_with(RESPONSES)
 }
 
 /// Whether a transaction consists of a few point reads of recipes' entries.

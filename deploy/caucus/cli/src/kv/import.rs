@@ -42,7 +42,7 @@ const RECIPE_PREFIXES: [&str; 8] = [
     "/@election/",
     "/@lock/",
     "/@member/",
-    "/@service/",
+    caucus_api::registry::PREFIX,
     "/@topic/",
 ];
 

@@ -12,9 +12,9 @@ use super::CheckContext;
 use super::schedule::seconds;
 use super::task::{CheckState, RunningCheck};
 use super::verdict::{StatusThresholds, is_critical};
-use crate::place::name_of_segment;
 use crate::services::probe::ProbeTarget;
 use crate::services::records::InstanceRecords;
+use crate::services::registry::parse_key;
 use crate::services::{Health, Instance};
 
 /// The service name and the instance ID.
@@ -120,10 +120,8 @@ pub(super) struct GroupMirror {
 impl GroupMirror {
     /// Stores or removes the record of a key, and returns the name of its instance.
     pub(super) fn store(&mut self, key: &[u8], record: Option<&Record>) -> Option<InstanceName> {
-        let path = std::str::from_utf8(key).ok()?.strip_prefix("/@service/")?;
-        let (service, rest) = path.split_once('/')?;
-        let (kind, id) = rest.split_once('/')?;
-        let name = (name_of_segment(service)?, id.to_owned());
+        let (service, kind, id) = parse_key(key)?;
+        let name = (service, id.to_owned());
         let has_check =
             |record: &Record| Instance::read(record).is_some_and(|it| it.check.is_some());
         let record = record.filter(|record| kind != "i" || has_check(record));
