@@ -32,6 +32,16 @@ impl Tone {
             _ => Tone::Warning,
         }
     }
+
+    /// Returns the tone of a line of a unified diff.
+    pub(crate) fn of_diff_line(line: &str) -> Tone {
+        match line.chars().next() {
+            Some('+') => Tone::Good,
+            Some('-') => Tone::Bad,
+            Some('@') => Tone::Faint,
+            _ => Tone::Normal,
+        }
+    }
 }
 
 /// Text for a terminal of a known width.

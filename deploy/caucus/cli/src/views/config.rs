@@ -132,13 +132,7 @@ fn effective(v: &mut CommandView<'_>, merged: &ConfigEffective) {
 
 fn diff(v: &mut CommandView<'_>, diff: &ConfigDifferences) {
     for line in diff.unified.as_deref().unwrap_or_default().lines() {
-        let tone = match line.chars().next() {
-            Some('+') => Tone::Good,
-            Some('-') => Tone::Bad,
-            Some('@') => Tone::Faint,
-            _ => Tone::Normal,
-        };
-        v.screen.line(tone, line);
+        v.screen.line(Tone::of_diff_line(line), line);
     }
     for change in diff.changes.iter().flatten() {
         let at = Some(change.at.as_str()).filter(|at| !at.is_empty());

@@ -208,12 +208,9 @@ fn print_diff(diff: &str) {
     }
     let mut screen = Screen::new();
     for (at, line) in diff.lines().enumerate() {
-        let tone = match line.chars().next() {
-            _ if at < 2 => Tone::Title,
-            Some('+') => Tone::Good,
-            Some('-') => Tone::Bad,
-            Some('@') => Tone::Faint,
-            _ => Tone::Normal,
+        let tone = match at {
+            0 | 1 => Tone::Title,
+            _ => Tone::of_diff_line(line),
         };
         screen.line(tone, line);
     }
