@@ -148,6 +148,24 @@ impl Frames {
         id: Option<u64>,
         fields: impl FnOnce(&mut ObjectWriter<'_>),
     ) {
+        self.frame(name, id, |out| {
+            json::object(out, |object| {
+                object.text("event", name);
+                fields(object);
+            });
+        });
+    }
+
+    /// Writes a variant of an enum with `#[serde(tag = "event")]`, with an optional ID for resuming.
+    pub(crate) fn send(&mut self, id: Option<u64>, message: &impl Serialize) {
+        let json = serde_json::to_string(message).expect("a message has only string keys");
+        // The tag comes first: `{"event":"NAME"`.
+        let name = json.split('"').nth(3).unwrap_or_default();
+        self.frame(name, id, |out| out.extend_from_slice(json.as_bytes()));
+    }
+
+    /// Frames the JSON that `write` appends.
+    fn frame(&mut self, name: &str, id: Option<u64>, write: impl FnOnce(&mut Vec<u8>)) {
         let out = &mut self.out;
         if self.form == Framing::Events {
             if let Some(id) = id {
@@ -156,32 +174,12 @@ impl Frames {
             let _ = write!(out, "event: {name}\ndata: ");
         }
         let begin = out.len();
-        json::object(out, |object| {
-            object.text("event", name);
-            fields(object);
-        });
+        write(out);
         json::join_lines(&mut out[begin..]);
-        self.out.push(b'\n');
+        out.push(b'\n');
         if self.form == Framing::Events {
-            self.out.push(b'\n');
+            out.push(b'\n');
         }
-    }
-
-    /// Writes a variant of an enum with `#[serde(tag = "event")]`, with an optional ID for resuming.
-    pub(crate) fn send(&mut self, id: Option<u64>, message: &impl Serialize) {
-        let mut json = serde_json::to_vec(message).expect("a message has only string keys");
-        json::join_lines(&mut json);
-        if self.form == Framing::Events {
-            if let Some(id) = id {
-                let _ = writeln!(self.out, "id: {id}");
-            }
-            // The tag comes first: `{"event":"NAME"`.
-            let name = json.split(|byte| *byte == b'"').nth(3).unwrap_or_default();
-            let _ = write!(self.out, "event: {}\ndata: ", name.escape_ascii());
-            json.push(b'\n');
-        }
-        json.push(b'\n');
-        self.out.append(&mut json);
     }
 
     /// Writes a keepalive. An ID without data sets the last event ID of an `EventSource`, and dispatches no event.
