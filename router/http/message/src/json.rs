@@ -49,11 +49,6 @@ impl<'a> ObjectWriter<'a> {
         let _ = write!(self.field(name), "{value}");
     }
 
-    /// Writes a number with three decimal places.
-    pub fn decimal(&mut self, name: &str, value: f64) {
-        let _ = write!(self.field(name), "{value:.3}");
-    }
-
     /// Writes an array of objects, with `write` producing the fields of each.
     pub fn objects<T>(
         &mut self,
