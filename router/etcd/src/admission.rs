@@ -61,8 +61,18 @@ fn has_priority(path: &str) -> bool {
         "/etcdserverpb.Maintenance/",
         "maintenance/",
     ];
+    // These maintenance calls read all keys, like a backup.
+    const SCANS: [&str; 6] = [
+        "/Snapshot",
+        "/snapshot",
+        "/Hash",
+        "/hash",
+        "/HashKV",
+        "/hashkv",
+    ];
     let path = unversioned(path);
-    CALLS.iter().any(|it| path.ends_with(it)) || SERVICES.iter().any(|it| path.starts_with(it))
+    let is_one_of = |calls: &[&str]| calls.iter().any(|it| path.ends_with(it));
+    is_one_of(&CALLS) || (SERVICES.iter().any(|it| path.starts_with(it)) && !is_one_of(&SCANS))
 }
 
 fn timeout(parts: &Parts) -> Option<Duration> {
@@ -179,6 +189,8 @@ mod tests {
             ("/etcdserverpb.Watch/Watch", Blocking),
             ("/etcdserverpb.Auth/Authenticate", Blocking),
             ("/v3lockpb.Lock/Lock", Blocking),
+            ("/etcdserverpb.Maintenance/Snapshot", Blocking),
+            ("/v3/maintenance/hashkv", Blocking),
             ("/v3lockpb.Lock/Unlock", Priority),
             ("/etcdserverpb.Lease/LeaseKeepAlive", Priority),
             ("/v3/kv/lease/revoke", Priority),

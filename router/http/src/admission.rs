@@ -19,7 +19,7 @@ pub(crate) fn classify(
     query: &Query,
     options: &RouterOptions,
 ) -> AdmissionClass {
-    if route.service == Service::Recipe && is_liveness(parts) {
+    if is_liveness(route, parts) {
         return AdmissionClass::Priority;
     }
     if route.is_long(parts, query) || route.name == AUTH || route.service == Service::Unknown {
@@ -34,16 +34,18 @@ pub(crate) fn classify(
     }
 }
 
-/// Whether a recipe's request renews, withdraws or releases something that the client holds.
-fn is_liveness(parts: &Parts) -> bool {
-    let mut segments = parts.uri.path().trim_end_matches('/').split('/');
-    let (recipe, verb) = (segments.nth(2), segments.next_back());
+/// Whether a request renews, withdraws or releases something that the client holds in a recipe.
+pub(crate) fn is_liveness(route: &Route, parts: &Parts) -> bool {
+    if route.service != Service::Recipe {
+        return false;
+    }
     if parts.method == Method::DELETE {
+        let recipe = parts.uri.path().split('/').nth(2);
         return matches!(recipe, Some("leases" | "locks" | "members" | "services"));
     }
     !parts.method.is_safe()
         && matches!(
-            verb,
+            route.verb(parts),
             Some(
                 "keepalive"
                     | "heartbeat"
@@ -104,6 +106,11 @@ mod tests {
             ("GET /v1/services/web", assumed),
             ("PUT /v1/members/nodes/watch", assumed),
             ("POST /v1/topics/jobs/messages", assumed),
+            ("PUT /v1/topics/release", assumed),
+            ("PUT /v1/services/web/heartbeat", assumed),
+            ("POST /v1/members/maintenance", assumed),
+            ("PUT /v1/services/web/a/maintenance", Priority),
+            ("POST /v1/services/web/a/heartbeat", Priority),
             ("GET /v1/watch", Blocking),
             ("GET /v1/config/app/db?watch", Blocking),
             ("GET /v1/members/nodes/watch", Blocking),

@@ -254,6 +254,12 @@ impl Route {
         }
     }
 
+    /// Returns the last segment of the template that a request matches. Unlike that of the path, it is never a name.
+    pub(crate) fn verb(&self, parts: &Parts) -> Option<&'static str> {
+        let endpoint = self.endpoint(without_slash(parts.uri.path()), parts.method.as_str())?;
+        endpoint.template.rsplit('/').next()
+    }
+
     /// Whether a request is a write of a recipe. Its handler validates the whole request before it writes, unlike a restore.
     pub(crate) fn is_recipe_write(&self, method: &Method) -> bool {
         matches!(self.service, Service::Recipe | Service::Config)
