@@ -233,6 +233,11 @@ impl Frontend {
             .map(drop)
     }
 
+    /// Pays for a write of a [`for_request`](Self::for_request) handle before its first step, which is then free.
+    pub fn prepay_write(&self) -> Result<(), Error> {
+        self.charge_denial(true)
+    }
+
     /// Admits an authorized step under the user's limits.
     pub(crate) async fn admit_step(
         &self,

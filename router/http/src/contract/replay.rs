@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::seals::{RequestSeals, yield_to_rival};
 use super::{ClientDisconnect, IdempotencyUse};
+use crate::admission;
 use crate::handler::Handled;
 use crate::params::valid_timeout;
 use crate::payload::Payload;
@@ -29,6 +30,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct ResponseRecorder {
     key_use: IdempotencyUse,
     needs_claim: bool,
+    /// Whether the request pays before its claim, which the system principal writes.
+    prepays: bool,
+    /// Whether the user's rate limit has refused that payment.
+    is_limited: bool,
     /// Set if the record was unavailable, so that a retry cannot see this request.
     ends_with: Option<ClientDisconnect>,
     /// Whether the request has no claim, because the cluster has assigned no revision.
@@ -50,6 +55,11 @@ impl ResponseRecorder {
         let mut recorder = ResponseRecorder {
             key_use,
             needs_claim: needs_claim(key_use, route, &parts.method),
+            // A release or a maintenance request may use a reserve, which only its handler can select.
+            prepays: route.is_recipe_write(&parts.method)
+                && parts.method != Method::DELETE
+                && !admission::is_liveness(route, parts),
+            is_limited: false,
             ends_with: None,
             is_cluster_new: false,
             slot: None,
@@ -62,6 +72,7 @@ impl ResponseRecorder {
             let timeout = timeout_of(frontend, parts, query);
             match recorder.acquire(frontend, &seals, timeout).await {
                 Ok(acquired) => recorder.slot = acquired,
+                Err(problem) if recorder.is_limited => return Err(problem),
                 Err(problem) if stops_write(recorder.needs_claim, problem.code) => {
                     return Err(problem);
                 }
@@ -104,6 +115,11 @@ impl ResponseRecorder {
                 Some(_) if !may_run_again => return Err(in_progress()),
                 Some(_) | None if !slot.admit() => return Ok(None),
                 Some(_) | None => {
+                    if self.prepays {
+                        let paid = frontend.prepay_write();
+                        self.is_limited = paid.is_err();
+                        paid.map_err(failed)?;
+                    }
                     self.is_cluster_new =
                         may_run_again && slot.is_cluster_new(deadline).await.map_err(failed)?;
                     let claim = ReplayRecord {
@@ -277,6 +293,8 @@ mod tests {
         let recorder = ResponseRecorder {
             key_use: IdempotencyUse::Recorded,
             needs_claim: false,
+            prepays: false,
+            is_limited: false,
             ends_with: Some(disconnect.clone()),
             is_cluster_new: false,
             slot: None,

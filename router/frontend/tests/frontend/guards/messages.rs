@@ -32,12 +32,15 @@ pub(super) fn http(method: &str, target: &str, text: &str) -> http::Request<Full
         }
         None => body.extend_from_slice(text.as_bytes()),
     }
-    http::Request::builder()
+    let mut request = http::Request::builder()
         .method(method)
         .uri(format!("http://localhost{target}"))
-        .header("content-type", "application/json")
-        .body(Full::new(body.freeze()))
-        .unwrap()
+        .header("content-type", "application/json");
+    // The URI omits the fragment.
+    if let Some((_, key)) = target.split_once('#') {
+        request = request.header("idempotency-key", key);
+    }
+    request.body(Full::new(body.freeze())).unwrap()
 }
 
 pub(super) fn grpc(method: &str, json: &str) -> http::Request<Full<Bytes>> {

@@ -51,6 +51,35 @@ async fn every_operation_passes_every_guard() {
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_recorded_write_pays_before_its_claim() {
+    let mut node = GuardedNode::start().await;
+    let instance = r#"{"address": "127.0.0.1", "port": 1, "ttl": 600}"#;
+    let register = |key: &str| format!("PUT /v1/services/web/a#{key} {instance}");
+    let records = "GET /v1/kv?prefix=/@request/";
+    node.run("PUT /v1/kv/a 1").await.unwrap();
+    let user = node.user("full", &["requests"]).await;
+    let refused = node.send(&user, &register("first")).await;
+    assert!(refused.is_limited, "{}", describe(&refused));
+    assert!(!node.run(records).await.unwrap().contains("/@request/"));
+
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    let paid = node.send(&user, &register("first")).await;
+    assert!(paid.is_ok && paid.requests == 1, "{}", describe(&paid));
+    assert!(node.run(records).await.unwrap().contains("/@request/"));
+
+    // A replay and the requests with a reserve still succeed at the limit.
+    for request in [
+        register("first").as_str(),
+        "PUT /v1/services/web/a/maintenance#second {}",
+        "DELETE /v1/services/web/a#third",
+    ] {
+        node.user("full", &["requests"]).await;
+        let result = node.send(&user, request).await;
+        assert!(result.is_ok, "{request}: {}", describe(&result));
+    }
+}
+
 struct GuardTrials {
     node: GuardedNode,
     /// The number in the names and the lease of the current setup.
