@@ -67,6 +67,7 @@ impl LeaseModel {
                 s.ck_fl = 0;
                 s.ckpt = e.arg;
             }
+            RENEW if e.arg == 1 => s.ckpt = 0,
             RENEW => {
                 if s.st == 1 {
                     s.ckpt = 0;

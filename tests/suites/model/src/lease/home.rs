@@ -58,6 +58,12 @@ impl LeaseModel {
             n.ka_t = s.now;
             n.ka_old = 0;
             add(Action::KeepaliveArrives, Some(n));
+            // A leader with timers does not wait for the confirmation to extend the lease, or to propose its renewal.
+            n.deadline = n.deadline.max(s.now + self.ttl);
+            add(Action::KeepaliveArrives, Some(n));
+            if s.st == 1 && s.begin_fl == 0 && s.ckpt != 0 {
+                add(Action::KeepaliveArrives, self.push(&n, entry(RENEW, 1)));
+            }
         }
         if s.ka == 1 {
             let mut n = *s;
