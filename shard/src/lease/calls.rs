@@ -15,10 +15,11 @@ use caucus_state::txn::ReadWriteSet;
 use caucus_state::versions::{self, ReadAt};
 use caucus_state::{ReplicaView, last_left, leases};
 use futures::future::try_join_all;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use super::expiry::KeepAliveResult;
-use super::{Lessor, all, is_served, over, step};
+use super::{Lessor, STEP_WAIT, all, is_served, over, step};
 use crate::caller::Caller;
 use crate::failure::{engine_failure, following};
 
@@ -42,6 +43,9 @@ impl Lessor {
         if let Err(failure) = self.check(&call, rules_version) {
             return caller.fail(failure);
         }
+        if let Call::KeepAlive(named) = &call {
+            self.extend_unconfirmed(&named.ids, arrived);
+        }
         let permits = match matches!(call, Call::KeepAlive(_) | Call::Show(_)) {
             true => &self.keepalives,
             false => &self.calls,
@@ -62,6 +66,50 @@ impl Lessor {
             };
             caller.answer(body, this.replica.published.view().highest);
         });
+    }
+
+    /// Extends leases before the confirmation, which may fail or outlast the caller. Only the acknowledgement needs it.
+    fn extend_unconfirmed(self: &Arc<Self>, ids: &[u64], arrived: Instant) {
+        if self.replica.published.view().is_following {
+            return;
+        }
+        let term = self.replica.group.leadership().term;
+        let checkpointed = self.with(term, |expiry| {
+            Vec::from_iter(
+                ids.iter()
+                    .filter_map(|id| match expiry.keep_alive(*id, arrived) {
+                        KeepAliveResult::Renew { grant } => Some((*id, grant)),
+                        KeepAliveResult::Renewed { .. }
+                        | KeepAliveResult::Busy
+                        | KeepAliveResult::Gone => None,
+                    }),
+            )
+        });
+        for (id, grant) in checkpointed.into_iter().flatten() {
+            // After a failure, the confirmed keepalive tries again and reports its own result.
+            drop(self.spawn_renewal(term, id, grant, arrived));
+        }
+    }
+
+    /// Logs a renewal, even if its caller leaves. The checkpoint would otherwise shorten the lease after a move or an election.
+    fn spawn_renewal(
+        self: &Arc<Self>,
+        term: u64,
+        id: u64,
+        grant: u64,
+        arrived: Instant,
+    ) -> JoinHandle<Result<(), Failure>> {
+        let this = self.clone();
+        tokio::spawn(async move {
+            let renew = all(vec![step(LeaseStepKind::Renew, id, grant)]);
+            let deadline = Instant::now() + STEP_WAIT;
+            let done = this.txns.run_local_txn(renew, term, deadline).await;
+            let applied = matches!(&done, Ok(done) if done.problem.is_none());
+            let known = this.with(term, |expiry| expiry.renewed(id, grant, arrived, applied));
+            this.settle();
+            known.ok_or_else(over)?;
+            done.map(|_| ())
+        })
     }
 
     /// Checks that this group is the home of the leases in the request.
@@ -115,7 +163,7 @@ impl Lessor {
             Call::KeepAlive(named) => {
                 // Run concurrently, so that logged renewals share log entries.
                 let each = named.ids.iter();
-                let each = each.map(|id| self.keep_alive(term, *id, arrived, deadline));
+                let each = each.map(|id| self.keep_alive(term, *id, arrived));
                 let alive = try_join_all(each).await?.into_iter().flatten().collect();
                 planted::at(planted::LEASE_ANSWERING);
                 (reply_of(alive), named.ids.len())
@@ -165,7 +213,6 @@ impl Lessor {
         term: u64,
         id: u64,
         arrived: Instant,
-        deadline: Instant,
     ) -> Result<Option<LeaseNow>, Failure> {
         let mut settled = self.settled.subscribe();
         loop {
@@ -184,18 +231,7 @@ impl Lessor {
                 }
                 KeepAliveResult::Busy => _ = settled.changed().await,
                 KeepAliveResult::Renew { grant } => {
-                    let this = self.clone();
-                    // Spawn the renewal, so that it completes even if the caller is cancelled.
-                    let renewing = tokio::spawn(async move {
-                        let renew = all(vec![step(LeaseStepKind::Renew, id, grant)]);
-                        let done = this.txns.run_local_txn(renew, term, deadline).await;
-                        let applied = matches!(&done, Ok(done) if done.problem.is_none());
-                        let known =
-                            this.with(term, |expiry| expiry.renewed(id, grant, arrived, applied));
-                        this.settle();
-                        known.ok_or_else(over)?;
-                        done.map(|_| ())
-                    });
+                    let renewing = self.spawn_renewal(term, id, grant, arrived);
                     // The next iteration finds the lease renewed or gone.
                     renewing.await.unwrap_or_else(|_| Err(over()))?;
                 }

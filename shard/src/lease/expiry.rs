@@ -18,6 +18,8 @@ const CHECKPOINT_MIN: Duration = Duration::from_secs(1);
 const DUE_SPARE: usize = 1024;
 /// After a stall, a lease gets its full TTL, or at least this much of it. A short stall thus cannot add hours to a long lease.
 const EXTENSION_MIN: Duration = Duration::from_secs(60);
+/// A timer that is this late shows that the process was paused or starved, so it could not receive keepalives either.
+const LATENESS_MAX: Duration = Duration::from_millis(1500);
 /// The cap on TTLs, which keeps `Instant` from overflowing.
 const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
@@ -29,6 +31,8 @@ pub(super) struct ExpiryQueue {
     due: BinaryHeap<Reverse<(Instant, u64, u64)>>,
     /// The start of the leader's current stall, during which no task is due.
     stalled_since: Option<Instant>,
+    /// The earliest timer that was pending when no task was due.
+    wakes_at: Option<Instant>,
 }
 
 struct LeaseTimer {
@@ -122,6 +126,7 @@ impl ExpiryQueue {
             leases: HashMap::with_capacity(leases.len()),
             due: BinaryHeap::with_capacity(leases.len()),
             stalled_since: None,
+            wakes_at: None,
         };
         for (id, lease) in leases {
             let mut live = LeaseTimer::new(&lease, now);
@@ -187,6 +192,8 @@ impl ExpiryQueue {
     /// Suspends the timers while the leader is stalled, and extends the leases afterwards. A lease is extended only once
     /// between two keepalives, so repeated stalls cannot keep it alive.
     pub(super) fn set_stalled(&mut self, is_stalled: bool, now: Instant) {
+        let missed = self.wakes_at.take().filter(|at| *at + LATENESS_MAX <= now);
+        self.stalled_since = self.stalled_since.or(missed);
         if is_stalled {
             self.stalled_since.get_or_insert(now);
         } else if let Some(since) = self.stalled_since.take() {
@@ -227,6 +234,7 @@ impl ExpiryQueue {
         }
         while let Some(Reverse((at, id, grant))) = self.due.peek().copied() {
             if at > now {
+                self.wakes_at = Some(at);
                 return None;
             }
             self.due.pop();
@@ -263,7 +271,7 @@ impl ExpiryQueue {
         next.map(|Reverse((at, _, _))| *at)
     }
 
-    /// Handles a keepalive. Leadership must have been confirmed after `arrived`.
+    /// Handles a keepalive. The result may be reported only if leadership was confirmed after `arrived`.
     pub(super) fn keep_alive(&mut self, id: u64, arrived: Instant) -> KeepAliveResult {
         let Some(live) = self.leases.get_mut(&id) else {
             return KeepAliveResult::Gone;
@@ -555,6 +563,16 @@ mod tests {
             Some(Duration::ZERO)
         );
         assert_eq!(expiry.next_due(at(90)), Some((1, Due::End { grant: 5 })));
+    }
+
+    #[test]
+    fn a_pause_of_the_process_counts_as_a_stall() {
+        let (mut expiry, begun) = expiry(&[(1, lease(5, 1))]);
+        for (from, to, rest) in [(0, 2, 0), (0, 9, 1), (9, 20, 0)] {
+            assert_eq!(expiry.next_due(begun + S * from), None);
+            expiry.set_stalled(false, begun + S * to);
+            assert_eq!(expiry.rest(1, begun + S * to), Some(S * rest));
+        }
     }
 
     #[test]

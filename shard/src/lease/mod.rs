@@ -1,7 +1,7 @@
 //! Lease TTLs and expiry on the leader of the lease's home group.
 //!
 //! ```text
-//!  keepalive ─▶ confirm leadership ─▶ extend in memory      (after a checkpoint: RENEW, through the log)
+//!  keepalive ─▶ extend in memory (after a checkpoint: also RENEW, through the log) ─▶ confirm leadership ─▶ respond
 //!  timer ─┬─▶ half of the recorded TTL has passed ─▶ CHECKPOINT
 //!         └─▶ expired ─▶ remove the keys, then the lease
 //! ```

@@ -1,15 +1,23 @@
-//! Tests of the open records and the revocation of leases.
+//! Tests of the open records, the keepalives and the revocation of leases.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::shard::lease_call::Call;
-use caucus_api::shard::{LeaseCall, LeaseStep, Put, Request, RequestId, TxnDone, Write, move_call};
+use caucus_api::shard::{
+    LeaseCall, LeaseIds, LeaseStep, Put, Request, RequestId, TxnDone, Write, move_call,
+};
 use caucus_api::txn::{TxnBuilder, lease_step};
-use caucus_api::{LeaseStepKind, RequestBody, WriteAction};
+use caucus_api::{Failure, LeaseStepKind, ReplyBody, RequestBody, WriteAction};
 use prost::Message;
+use tokio::time::{Instant, sleep};
 
+use super::oracle::OracleMode;
 use super::other_groups::OPERATIONS_MAX;
-use super::support::{TestShardCluster, outcome, until, without_oracle_timeout};
+use super::support::{TestShardCluster, failure, outcome, until, within, without_oracle_timeout};
 use super::transactions::done;
+
+const SECOND: Duration = Duration::from_secs(1);
 
 impl TestShardCluster {
     /// Returns a lease ID whose home is `group`.
@@ -105,7 +113,7 @@ async fn a_revocation_waits_for_the_deletion_of_a_copied_key() {
     let request = cluster.request(RequestBody::Lease(LeaseCall { call }));
     let mut revocation = cluster.send(1, request);
     until("the deletion", || deletion.lock().unwrap().is_none()).await;
-    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    sleep(Duration::from_millis(300)).await;
     assert!(revocation.is_open());
     cluster.execute_in(1, TxnBuilder::new().remove(&key)).await;
     assert_eq!(outcome(revocation.reply().await).revision, 77);
@@ -142,5 +150,79 @@ async fn the_end_of_a_lease_deletes_a_moving_key_once() {
     until("the freeze", || !source.view().moves.frozen.is_empty()).await;
     assert_eq!(target.leases().with_keys(), [lease]);
     assert_eq!(cluster.first_deletion_size(&[lease]).await, 1);
+    cluster.end().await;
+}
+
+impl TestShardCluster {
+    fn lease_request(&self, call_of: fn(LeaseIds) -> Call, id: u64) -> Request {
+        let call = Some(call_of(LeaseIds { ids: vec![id] }));
+        self.request(RequestBody::Lease(LeaseCall { call }))
+    }
+
+    /// Grants a lease in group 1, and waits until the leader times it.
+    async fn timed_lease(&self, ttl_s: u64) -> u64 {
+        let id = self.lease_id(1, 0);
+        self.execute_in(1, TxnBuilder::new().grant(id, ttl_s)).await;
+        self.remaining_ttl(id).await;
+        id
+    }
+
+    /// Returns `None` if the lease has expired.
+    async fn remaining_ttl(&self, id: u64) -> Option<Duration> {
+        let lookups = async {
+            loop {
+                let reply = self.call(self.lease_request(Call::Show, id)).await;
+                if let Some(ReplyBody::Leases(shown)) = reply.body {
+                    let lease = shown.leases.first();
+                    return lease.map(|lease| Duration::from_millis(lease.rest_ms));
+                }
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        within("the lessor", lookups).await
+    }
+}
+
+#[tokio::test]
+async fn a_keepalive_extends_its_lease_without_a_confirmation() {
+    let cluster = TestShardCluster::one().await;
+    let id = cluster.timed_lease(600).await;
+    sleep(SECOND / 10).await;
+    // The task that would confirm the keepalive belongs to a runtime that never runs.
+    let idle = tokio::runtime::Builder::new_current_thread().build();
+    let (idle, sent_at) = (idle.unwrap(), Instant::now());
+    let entered = idle.enter();
+    let mut reply = cluster.send(1, cluster.lease_request(Call::KeepAlive, id));
+    drop(entered);
+    let remaining = cluster.remaining_ttl(id).await.unwrap();
+    assert!(reply.is_open());
+    idle.shutdown_background();
+    assert!(remaining + sent_at.elapsed() >= Duration::from_millis(599_999));
+    cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_keepalive_that_times_out_still_clears_the_checkpoint() {
+    let mut cluster = TestShardCluster::one().await;
+    let id = cluster.timed_lease(30).await;
+    let published = cluster.nodes[&1].shard.published(1);
+    let checkpoint_ms = || published.leases().get(id).unwrap().rest_ms;
+    sleep(16 * SECOND).await;
+    assert!(checkpoint_ms() > 0);
+    // The renewal queues behind a write that waits for its revision.
+    cluster.oracle.set(OracleMode::Hold);
+    let put = cluster.send(1, cluster.put(&cluster.key(1, 0), "v"));
+    let held = within("the request", cluster.oracle_requests.recv()).await;
+    let keepalive = Request {
+        deadline_ms: 100,
+        ..cluster.lease_request(Call::KeepAlive, id)
+    };
+    let failed = failure(cluster.call(keepalive).await);
+    assert!(matches!(failed, Failure::Deadline { .. }), "{failed:?}");
+    cluster.oracle.set(OracleMode::Grant);
+    held.unwrap().grant();
+    outcome(put.reply().await);
+    sleep(SECOND).await;
+    assert_eq!(checkpoint_ms(), 0);
     cluster.end().await;
 }
