@@ -23,6 +23,10 @@ use super::tree::ZnodeTree;
 
 /// The interval between background renewal rounds.
 const ROUND: Duration = Duration::from_secs(1);
+/// The timeout of a message's own renewal. After a failure, the session joins the next round.
+const SINGLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout of a round. A slow group must be able to confirm it, or all clients would reconnect and add to its load.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(8);
 /// A connection closes at least this long before its lease can expire.
 const CLOSE_AHEAD: Duration = Duration::from_millis(500);
 /// The maximum number of sessions renewed per request.
@@ -43,6 +47,8 @@ struct TrackedSession {
     unconfirmed_max: Duration,
     /// Whether a message has arrived since the last renewal.
     has_activity: Arc<AtomicBool>,
+    /// Whether the latest round includes the session.
+    is_in_round: bool,
     /// The start time of the last successful renewal.
     confirmed: Instant,
     cut: Disconnector,
@@ -114,7 +120,8 @@ impl SessionRegistration {
         self.covered_until = now + MARGIN;
         let (tree, session) = (self.tree.clone(), self.session);
         // A separate task completes the renewal even if the connection ends.
-        let renewal = tokio::spawn(async move { tree.renew(&[session], now).await });
+        let renewal =
+            tokio::spawn(async move { tree.renew(&[session], now, SINGLE_TIMEOUT).await });
         let until = self.safe_until().unwrap_or(now).min(now + self.delay_max);
         _ = timeout_at(until, renewal).await;
     }
@@ -160,6 +167,7 @@ impl ZnodeTree {
             connection,
             unconfirmed_max: session.ttl.saturating_sub(session.session_timeout / 3),
             has_activity: has_activity.clone(),
+            is_in_round: false,
             confirmed: session.renewed,
             cut,
         };
@@ -180,30 +188,39 @@ impl ZnodeTree {
 
     /// Renews sessions periodically, until the future is dropped.
     pub(super) async fn keep_alive(&self) {
-        let mut rounds = interval(ROUND);
-        loop {
-            rounds.tick().await;
-            let now = Instant::now();
-            for some in self.due().chunks(TOGETHER_MAX) {
-                self.renew(some, now).await;
+        let (mut rounds, mut checks) = (interval(ROUND), interval(ROUND));
+        let renewing = async {
+            loop {
+                rounds.tick().await;
+                let now = Instant::now();
+                for some in self.due().chunks(TOGETHER_MAX) {
+                    self.renew(some, now, ROUND_TIMEOUT).await;
+                }
             }
-            self.close_unconfirmed(Instant::now());
-        }
+        };
+        let closing = async {
+            loop {
+                checks.tick().await;
+                self.close_unconfirmed(Instant::now());
+            }
+        };
+        tokio::join!(renewing, closing);
     }
 
     /// Returns the sessions with a message since their last renewal.
     fn due(&self) -> Vec<u64> {
-        let open = self.sessions.lock();
-        let due = open
-            .iter()
-            .filter(|(_, tracked)| tracked.has_activity.swap(false, Ordering::Relaxed));
-        due.map(|(id, _)| *id).collect()
+        let mut open = self.sessions.lock();
+        let due = open.iter_mut().filter_map(|(id, tracked)| {
+            tracked.is_in_round = tracked.has_activity.swap(false, Ordering::Relaxed);
+            tracked.is_in_round.then_some(*id)
+        });
+        due.collect()
     }
 
     /// Renews leases. After a failure, the next round retries.
-    async fn renew(&self, sessions: &[u64], now: Instant) {
+    async fn renew(&self, sessions: &[u64], now: Instant, timeout: Duration) {
         let frontend = self.frontend.as_system();
-        let deadline = now + 2 * ROUND;
+        let deadline = now + timeout;
         match frontend.keep_all_alive(sessions.to_vec(), deadline).await {
             Ok(found) => self.confirm(&found, now),
             Err(error) => {
@@ -235,7 +252,7 @@ impl ZnodeTree {
         let open = self.sessions.lock();
         // A silent client keeps its connection for the whole timeout.
         let in_doubt = open.values().filter(|tracked| {
-            tracked.has_activity.load(Ordering::Relaxed)
+            (tracked.is_in_round || tracked.has_activity.load(Ordering::Relaxed))
                 && now - tracked.confirmed > tracked.unconfirmed_max
         });
         in_doubt.for_each(|tracked| tracked.cut.close(NOT_RENEWED));

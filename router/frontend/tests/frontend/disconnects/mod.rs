@@ -4,6 +4,7 @@ pub(crate) mod grpc;
 pub(crate) mod node;
 pub(crate) mod requests;
 mod retries;
+mod slow_renewals;
 pub(crate) mod socket;
 pub(crate) mod zookeeper;
 mod zookeeper_watches;
