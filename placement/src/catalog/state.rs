@@ -246,6 +246,11 @@ impl Catalog {
         cluster.map_or_else(PendingChanges::default, |cluster| cluster.pending.clone())
     }
 
+    /// Whether a move or a membership change with this number may have begun.
+    pub(crate) fn has_issued_change(&self, number: u64) -> bool {
+        (self.cluster.as_ref()).is_some_and(|cluster| number < cluster.next_change)
+    }
+
     /// Returns the owner of each vnode, indexed by vnode.
     pub fn owners(&self) -> &[GroupId] {
         self.cluster.as_ref().map_or(&[], |cluster| &cluster.owners)

@@ -298,23 +298,36 @@ impl Placement {
             Step::End => Some(MoveStep::End),
             Step::Again => Some(MoveStep::Again),
         };
-        let state = match step {
-            Some(step) => {
-                let command = Command::StepMove(report.r#move, step);
-                match self.propose_for_group(&command).await? {
-                    CommandOutput::MoveStatus(state) => state,
-                    _ => return Err(unexpected_output()),
+        let current = || {
+            let catalog = self.view.catalog();
+            match catalog.pending().moves.get(&report.r#move) {
+                // A follower may have applied the start of the move first. Only the log can order the step after it.
+                None if step.is_some() && !catalog.has_issued_change(report.r#move) => {
+                    MoveState::Begun
                 }
-            }
-            None => {
-                self.confirm().await?;
-                match self.view.catalog().pending().moves.get(&report.r#move) {
-                    None => MoveState::Over,
-                    Some(known) if known.is_flipped => MoveState::Flipped,
-                    Some(_) => MoveState::Begun,
-                }
+                None => MoveState::Over,
+                Some(known) if known.is_flipped => MoveState::Flipped,
+                Some(_) => MoveState::Begun,
             }
         };
+        // A repeated step needs no entry. If each retry waited for a slow log, the vnodes would stay frozen forever.
+        let pending_in = |state: MoveState| match state {
+            MoveState::Begun => step,
+            MoveState::Flipped => step.filter(|step| *step == MoveStep::End),
+            MoveState::Over => None,
+        };
+        let mut state = current();
+        if pending_in(state).is_none() {
+            self.confirm().await?;
+            state = current();
+        }
+        if let Some(step) = pending_in(state) {
+            let command = Command::StepMove(report.r#move, step);
+            state = match self.propose_for_group(&command).await? {
+                CommandOutput::MoveStatus(state) => state,
+                _ => return Err(unexpected_output()),
+            };
+        }
         let state = match state {
             MoveState::Begun => move_status::State::Begun,
             MoveState::Flipped => move_status::State::Flipped,

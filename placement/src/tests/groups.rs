@@ -7,8 +7,8 @@ use caucus_accounts::{Change, ChangeEnvelope, FollowCommand, FollowEnvelope};
 use caucus_api::placement::error::Code;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
-    Activate, Activated, FollowMap, Leads, LeavingNode, MoveReplica, Operate, Register, Report,
-    Request, leaving_node,
+    Activate, Activated, FollowMap, Leads, LeavingNode, MoveReplica, MoveReport, Operate, Register,
+    Report, Request, leaving_node, move_report, move_status,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_client::{PlacementClient, PlacementError};
@@ -304,4 +304,29 @@ async fn commands_of_level_13_are_refused_before_their_proposal() {
         };
         assert_eq!(result.detail, refusal.to_string());
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_step_of_a_move_does_not_wait_for_the_log() {
+    let engines = [MemoryEngine::new()];
+    let members = start(&engines, 1).await;
+    let client = client(&members);
+    register(&client, &members, 0).await;
+    engines[0].hold_syncs();
+    let restart = |number: u64| {
+        PlacementRequestBody::MoveReport(MoveReport {
+            r#move: number,
+            step: move_report::Step::Again.into(),
+        })
+    };
+    match call_placement(&client, restart(0)).await {
+        PlacementResponseBody::MoveStatus(status) => {
+            assert_eq!(status.state(), move_status::State::Over);
+        }
+        other => panic!("{other:?}"),
+    }
+    // The leader may not have applied the start of this move yet.
+    let deadline = tokio::time::Instant::now() + Duration::from_millis(100);
+    assert!(client.call(restart(7), deadline).await.is_err());
+    engines[0].release_syncs();
 }

@@ -23,6 +23,8 @@ pub(super) struct LeaseRegistrations<'a> {
     known: &'a VnodeMove,
     /// Leases whose home groups know that the destination has keys attached to them.
     registered: BTreeSet<LeaseGrantId>,
+    /// Whether the last registration has failed or was interrupted.
+    pub(super) is_incomplete: bool,
 }
 
 impl<'a> LeaseRegistrations<'a> {
@@ -32,6 +34,7 @@ impl<'a> LeaseRegistrations<'a> {
             map,
             known,
             registered: BTreeSet::new(),
+            is_incomplete: false,
         }
     }
 
@@ -45,11 +48,13 @@ impl<'a> LeaseRegistrations<'a> {
                 homes.entry(home.0).or_default().push(*lease);
             }
         }
+        self.is_incomplete = true;
         let groups = homes.iter();
         let done = join_all(groups.map(|(home, leases)| self.register_live(*home, leases))).await;
         self.registered.extend(done.into_iter().flatten());
         let mut wanted = homes.values().flatten();
-        wanted.all(|lease| self.registered.contains(lease))
+        self.is_incomplete = wanted.any(|lease| !self.registered.contains(lease));
+        !self.is_incomplete
     }
 
     /// Returns the registered leases. One ending lease fails its batch, whose leases are then registered concurrently: in

@@ -75,6 +75,8 @@ pub(crate) struct Mover {
     pub(crate) behind: Mutex<Option<(VnodeSet, Instant)>>,
     /// The time from which a move closes the freeze gate, if the last freeze has failed.
     pub(crate) gates_from: Mutex<Option<Instant>>,
+    /// The number of consecutive freezes that have timed out although nothing blocked them.
+    pub(crate) slow_freezes: AtomicU64,
 }
 
 impl Mover {

@@ -46,6 +46,8 @@ const PASSES_MAX: usize = 20;
 const GENTLE_PASSES: usize = 4;
 /// The maximum freeze time. A move that has not finished by then restarts.
 const FREEZE_MAX: Duration = Duration::from_millis(1500);
+/// The limit doubles this often if the groups themselves are too slow for it, because the move would otherwise restart forever.
+const FREEZE_DOUBLINGS_MAX: u64 = 2;
 /// The maximum wait for lock holders and ending leases behind the freeze gate. A rejected write also waits for the freeze,
 /// and must then finish within the default request timeout of 5 s.
 const GATE_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -128,8 +130,14 @@ impl<'a> Sender<'a> {
         };
         planted::at(planted::MOVE_COPIED);
         let begun = Instant::now();
-        let finished = timeout(FREEZE_MAX, self.finish(copy)).await;
+        let doublings = self.mover.slow_freezes.swap(0, Ordering::Relaxed);
+        let finished = timeout(FREEZE_MAX * (1 << doublings), self.finish(copy)).await;
         drop(gate);
+        // A lock holder or a lease's home may be unavailable, and its outage must not prolong the freeze.
+        if finished.is_err() && !self.has_lock_holder() && !self.leases.is_incomplete {
+            let doublings = FREEZE_DOUBLINGS_MAX.min(doublings + 1);
+            self.mover.slow_freezes.store(doublings, Ordering::Relaxed);
+        }
         match finished {
             Ok(Ok(())) => *self.gates_from() = None,
             Ok(Err(_)) | Err(_) => _ = self.gates_from().get_or_insert(begun),

@@ -424,6 +424,7 @@ impl Shard {
             last_copied: AtomicU64::new(0),
             behind: Mutex::default(),
             gates_from: Mutex::default(),
+            slow_freezes: AtomicU64::new(0),
         };
         self.spawn_until(removed, mover.run());
         let pins = self.inner.pins.clone();

@@ -350,3 +350,37 @@ async fn the_source_reports_the_bytes_of_a_move_from_level_14() {
     assert!(shard.copies(&pending).is_empty());
     cluster.end().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_move_completes_although_each_sync_takes_a_second() {
+    let cluster = TestShardCluster::one().await;
+    let (key, engine) = (cluster.key(1, 0), cluster.nodes[&1].engine.clone());
+    outcome(cluster.call(cluster.put(&key, "v")).await);
+    let [source, target] = [1, 2].map(|group| cluster.nodes[&1].shard.published(group));
+    let is_frozen = || !source.view().moves.frozen.is_empty();
+    engine.hold_syncs();
+    let syncs = async {
+        loop {
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            engine.complete_syncs();
+        }
+    };
+    let attempts = async {
+        for number in 1..=3 {
+            cluster.start_move(number, &key);
+            until("the freeze", is_frozen).await;
+            until("the end of the freeze", || !is_frozen()).await;
+            if target.view().taken == number {
+                return Some(number);
+            }
+        }
+        None
+    };
+    let completed = tokio::select! {
+        () = syncs => None,
+        completed = attempts => completed,
+    };
+    assert!(completed > Some(1), "{completed:?}");
+    engine.release_syncs();
+    cluster.end().await;
+}

@@ -30,8 +30,8 @@ const ORACLE_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The longest timeout of a revision request. A distant oracle needs several round trips.
 const ORACLE_TIMEOUT_MAX: Duration = Duration::from_millis(1500);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for reporting a step of a move. The vnodes are frozen in the meantime.
-const MOVE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The timeout of a move's flip, while its vnodes are frozen. The rollback that follows a timeout must be able to wait longer.
+const FLIP_TIMEOUT: Duration = Duration::from_millis(500);
 const ACCOUNTS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The current placement replica on this node, if any.
@@ -210,7 +210,11 @@ impl PlacementReporter for PlacementProxy {
             r#move: number,
             step: step.into(),
         });
-        let response = self.report(question, MOVE_TIMEOUT);
+        let limit = match step == Step::Flip {
+            true => FLIP_TIMEOUT,
+            false => CHANGE_TIMEOUT,
+        };
+        let response = self.report(question, limit);
         Box::pin(async move {
             match response.await {
                 Some(PlacementResponseBody::MoveStatus(status)) => Some(status.state()),
