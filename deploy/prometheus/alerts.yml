@@ -132,7 +132,10 @@ groups:
           summary: "The cluster neither accepts nor copies writes: {{ $labels.kind }}"
           runbook_url: docs/operate/monitoring.md#caucusclusteroutdated
       - alert: CaucusPromotionStuck
-        expr: max by (job) (caucus_follow_phases{job="caucus",phase=~"promoting|aborting|forcing|opening|demoting|demoted"}) == 1
+        expr: >-
+          max by (job) (caucus_follow_phases{job="caucus",phase=~"aborting|forcing|opening|demoting|demoted"}
+          or (caucus_follow_phases{job="caucus",phase="promoting"}
+          unless on (job) rate(caucus_follow_idempotency_records_total{job="caucus"}[1m]) > 0)) == 1
         for: 2m
         labels:
           severity: critical

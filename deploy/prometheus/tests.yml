@@ -731,6 +731,30 @@ tests:
             exp_annotations:
               summary: "A promotion has not finished, and writes may fail"
               runbook_url: docs/operate/monitoring.md#caucuspromotionstuck
+  # The copy of idempotency records advances for 15 minutes on one node, and then stalls.
+  - interval: 15s
+    input_series:
+      - series: 'caucus_follow_phases{job="caucus",instance="a:1",phase="promoting"}'
+        values: "1x120"
+      - series: 'caucus_follow_phases{job="caucus",instance="b:1",phase="promoting"}'
+        values: "1x120"
+      - series: 'caucus_follow_idempotency_records_total{job="caucus",instance="a:1"}'
+        values: "0+4000x60 240000x60"
+      - series: 'caucus_follow_idempotency_records_total{job="caucus",instance="b:1"}'
+        values: "0x120"
+    alert_rule_test:
+      - eval_time: 17m
+        alertname: CaucusPromotionStuck
+        exp_alerts: []
+      - eval_time: 19m
+        alertname: CaucusPromotionStuck
+        exp_alerts:
+          - exp_labels:
+              severity: critical
+              job: caucus
+            exp_annotations:
+              summary: "A promotion has not finished, and writes may fail"
+              runbook_url: docs/operate/monitoring.md#caucuspromotionstuck
   - interval: 15s
     input_series:
       - series: 'caucus_cluster_problems{job="caucus",instance="a:1",kind="follower_stopped"}'

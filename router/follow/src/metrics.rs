@@ -13,6 +13,8 @@ caucus_metrics::table! {
     pub(crate) LAG = describe_gauge "caucus_follow_lag_seconds" in Seconds;
     /// Keys copied and changes applied from the source
     pub(crate) CHANGES = describe_counter "caucus_follow_changes_total" in Count;
+    /// Idempotency records that planned promotions have copied from the primary
+    pub(crate) COPIED_REQUESTS = describe_counter "caucus_follow_idempotency_records_total" in Count;
 }
 
 pub(crate) fn show(state: &FollowState) {

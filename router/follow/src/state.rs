@@ -210,6 +210,9 @@ pub struct FollowState {
     /// A Unix time in milliseconds at which the source had no change that the copy lacks, or 0.
     #[prost(uint64, tag = "57")]
     pub current_at_ms: u64,
+    /// The idempotency records that the driver of the running promotion has copied. Requires format level 14.
+    #[prost(uint64, tag = "65")]
+    pub copied_requests: u64,
 }
 
 impl FollowState {
@@ -308,6 +311,7 @@ impl FollowState {
         // The comparison after a recovery only hides the keys, so an operator can still keep them.
         self.is_complete |= self.phase() == Phase::Following && phase == Phase::Stopped;
         self.set_phase(phase);
+        self.copied_requests = 0;
         self.set_problem(String::new(), 0);
         self.is_complete &= phase != Phase::Copying;
         self.is_detached &= phase.accepts_writes();

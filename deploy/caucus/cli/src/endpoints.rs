@@ -67,6 +67,8 @@ pub struct Cluster {
     pub endpoints: Vec<String>,
     /// The timeout of one request.
     pub timeout: Duration,
+    /// Whether the command line sets that timeout.
+    pub has_explicit_timeout: bool,
     /// Whether the timeout applies only once a node has responded.
     pub waits_for_cluster: bool,
     /// The TLS files for `https://` endpoints.
@@ -81,6 +83,7 @@ impl FromArgMatches for Cluster {
         let mut cluster = Cluster {
             endpoints: args.endpoints,
             timeout: args.timeout,
+            has_explicit_timeout: args.context.has_option("timeout"),
             waits_for_cluster: args.wait_for_cluster,
             tls: args.tls,
             sign_in: args.sign_in,

@@ -102,6 +102,7 @@ async fn examine(args: Args) -> Result<(), Fatal> {
     let mut cluster = Cluster {
         endpoints,
         timeout: args.timeout,
+        has_explicit_timeout: false,
         waits_for_cluster: false,
         tls: args.tls.clone(),
         sign_in: args.sign_in,

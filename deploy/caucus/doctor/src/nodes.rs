@@ -78,6 +78,7 @@ pub(super) async fn scrape(
     let node = Cluster {
         endpoints: vec![url],
         timeout,
+        has_explicit_timeout: false,
         waits_for_cluster: false,
         tls,
         // Metrics require no authentication, and this address is not one of the given endpoints.

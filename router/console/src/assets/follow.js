@@ -31,6 +31,7 @@ export function followSection({ phase, kind, endpoints, successor, problem }, st
       revision: status?.revision ?? '–',
       lag: isBehind ? 'over 1 s' : latency(status?.lag_ms),
       'recovery point age': latency(status?.recovery_lag_ms),
+      ...(status?.copied_records && { 'idempotency records copied': status.copied_records }),
     }),
     blockers.length > 0 && h('ul', { class: 'plain' }, blockers.map(blocker)),
     cliHint('caucus follow status', curl('/v1/follow')),

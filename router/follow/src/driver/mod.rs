@@ -22,14 +22,14 @@ use caucus_metrics::BackgroundTask;
 use caucus_ring::NodeId;
 use caucus_sync::atomic::AtomicU64;
 use caucus_sync::watch;
-use metrics::gauge;
+use metrics::{counter, gauge};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::FollowResult;
 use crate::ingester::Ingester;
 use crate::leases::LeaseCopy;
-use crate::metrics::{LAG, show};
+use crate::metrics::{COPIED_REQUESTS, LAG, show};
 use crate::source::UNRESPONSIVE;
 use crate::{
     FollowError, FollowState, Follower, Phase, PrimaryLayout, Source, SourceError, SourceKind,
@@ -48,6 +48,7 @@ impl Follower {
     /// Exports the state as metrics, and runs the driver whenever it has work and `node` leads the placement group.
     pub async fn drive(self, node: NodeId) -> Infallible {
         gauge!(LAG).set(0);
+        counter!(COPIED_REQUESTS).increment(0);
         let leads = || self.router.placement_facts().leader == u64::from(node.0);
         let until_leading_is = |wanted: bool| async move {
             while leads() != wanted {

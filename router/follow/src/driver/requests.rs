@@ -10,11 +10,13 @@ use caucus_api::standby::{ANY_VNODE, PrimaryRequests};
 use caucus_ring::wire::RuleEntry;
 use caucus_ring::{ClusterMap, FormatLevel, GroupId, Vnode};
 use futures::future::try_join_all;
+use metrics::counter;
 use tokio::time::{Instant, timeout};
 
 use super::Work;
 use crate::error::{FollowResult, refused};
 use crate::ingester::{GroupSteps, owning_groups};
+use crate::metrics::COPIED_REQUESTS;
 
 /// The maximum number of records or incarnations in one log entry.
 const ENTRY_ITEMS_MAX: usize = 1000;
@@ -28,6 +30,8 @@ const LEGACY_RECORDS_MAX: usize = 100_000;
 const SHORT_ROUND: Duration = Duration::from_secs(1);
 /// The maximum wait for the changes that the records of a page acknowledge.
 const PAGE_WAIT_MAX: Duration = Duration::from_secs(300);
+/// The minimum interval between two updates of the stored progress. Each one goes to all nodes.
+const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 /// The progress of one attempt's transfer.
 #[derive(Default)]
@@ -38,6 +42,10 @@ pub(super) struct RequestTransfer {
     /// primary's groups lists the same records. This cache only saves work, because a group ignores a duplicate.
     broadcasts: BTreeSet<(u64, u64, u64)>,
     identity: Option<RequestIdentity>,
+    /// The number of copied records, including those that a later round has repeated.
+    copied: u64,
+    /// The time of the next update of the stored progress. Behind the fence, an update would prolong the pause of writes.
+    progress_due_at: Option<Instant>,
 }
 
 impl Work<'_> {
@@ -45,11 +53,13 @@ impl Work<'_> {
     /// Further rounds are useless once they stop getting shorter.
     pub(super) async fn copy_most_requests(self, transfer: &mut RequestTransfer) -> FollowResult {
         let mut previous = Duration::MAX;
+        transfer.progress_due_at = Some(Instant::now() + PROGRESS_EVERY);
         loop {
             let begun = Instant::now();
             self.copy_requests(transfer).await?;
             let took = begun.elapsed();
             if took < SHORT_ROUND || took >= previous {
+                transfer.progress_due_at = None;
                 return Ok(());
             }
             previous = took;
@@ -68,7 +78,8 @@ impl Work<'_> {
         }
         // The last records of a removed group keep their age, so they can lie behind the cursor of their new group.
         if transfer.cursors.keys().any(|it| !index.groups.contains(it)) {
-            *transfer = RequestTransfer::default();
+            transfer.cursors.clear();
+            transfer.broadcasts.clear();
         }
         let mut groups = self.driver.groups.lock().await;
         if transfer.cursors.is_empty() {
@@ -109,12 +120,28 @@ impl Work<'_> {
             // After an abort and a forced promotion, no record may acknowledge a lost write.
             let reached = timeout(PAGE_WAIT_MAX, self.reach(last_revision(&requests))).await;
             reached.or_else(|_| refused("the follower did not catch up in time"))??;
-            let mut requests = requests.into_iter();
+            let (count, mut requests) = (requests.len() as u64, requests.into_iter());
             while !requests.as_slice().is_empty() {
                 let mut groups = self.driver.groups.lock().await;
                 let steps = transfer.next_batch(&mut requests, is_routed, groups.ingester.map());
                 groups.ingester.run(steps, false).await?;
             }
+            self.record_progress(transfer, count).await?;
+        }
+        Ok(())
+    }
+
+    /// Counts copied records for the metric, and at intervals for the status.
+    async fn record_progress(self, transfer: &mut RequestTransfer, count: u64) -> FollowResult {
+        counter!(COPIED_REQUESTS).increment(count);
+        transfer.copied += count;
+        let is_due = transfer
+            .progress_due_at
+            .is_some_and(|at| at <= Instant::now());
+        if is_due && self.follower.has_level_14() {
+            let copied = transfer.copied;
+            self.update(|state| state.copied_requests = copied).await?;
+            transfer.progress_due_at = Some(Instant::now() + PROGRESS_EVERY);
         }
         Ok(())
     }

@@ -41,6 +41,7 @@ pub(super) fn shown(caller: &Frontend, status: &FollowStatus) -> shown::FollowSt
         abort_reason: optional(caller, &state.abort_reason),
         advice: summary.advice,
         blockers: all_visible(&status.blockers),
+        copied_records: (state.copied_requests > 0).then_some(state.copied_requests),
         diverged_at: (state.diverged_at > 0).then_some(state.diverged_at),
         divergence: summary.divergence,
         endpoints: summary.endpoints,

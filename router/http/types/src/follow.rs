@@ -95,6 +95,9 @@ pub struct FollowStatus {
     pub abort_reason: Option<String>,
     pub advice: Option<String>,
     pub blockers: Vec<String>,
+    /// The idempotency records that the running promotion has copied, once that copy has lasted two seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copied_records: Option<u64>,
     pub diverged_at: Option<u64>,
     pub divergence: Option<String>,
     pub endpoints: Vec<String>,

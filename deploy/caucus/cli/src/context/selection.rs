@@ -19,7 +19,8 @@ impl ContextSelection {
         self.has_option("context")
     }
 
-    fn has_option(&self, id: &str) -> bool {
+    /// Whether the command line has an option.
+    pub(crate) fn has_option(&self, id: &str) -> bool {
         self.matches.value_source(id) == Some(ValueSource::CommandLine)
     }
 

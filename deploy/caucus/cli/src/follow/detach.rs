@@ -1,6 +1,6 @@
 //! `caucus follow detach`.
 
-use super::promote::{confirm, follower_status, take_over};
+use super::promote::{PromotionWait, confirm, follower_status, take_over};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::notice;
@@ -18,7 +18,8 @@ pub(super) async fn run(is_confirmed: bool, target: &ClientArgs) -> Result<(), F
     if !is_confirmed {
         confirm(&endpoints, &before, "confirm the change with --yes").await?;
     }
-    let detaching = take_over(&endpoints, post("/v1/follow/detach", ""));
+    let wait = PromotionWait::new(&target.cluster, &before);
+    let detaching = take_over(&endpoints, post("/v1/follow/detach", ""), wait);
     let (_, json) = progress::during("detaching", detaching).await?;
     target.output.print(&json)
 }

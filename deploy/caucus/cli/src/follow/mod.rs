@@ -58,6 +58,9 @@ Example:
         after_help = "A planned promotion pauses writes briefly and loses nothing; if it fails, the source remains in \
         charge. Use --force only if the source is lost: it fences the source as soon as that responds.
 
+The command waits until the promotion ends, or has made no progress for 60 s. An explicit --timeout also limits the \
+        whole wait, but to no less than 60 s.
+
 Examples:
   caucus follow promote
   caucus follow promote --force --yes"

@@ -1,12 +1,14 @@
 //! `caucus follow promote`: describes the promotion, asks for confirmation, and requests it exactly once.
 
+use std::time::Duration;
+
 use caucus_http_types::follow::{FollowPhase, FollowSourceKind, FollowStatus, PromotionBody};
 use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, SERVER_WAIT, send_for_status, status_request};
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Ask, Endpoints, Error};
+use crate::endpoints::{Ask, Cluster, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::{OutputFormat, print_preview};
@@ -53,7 +55,8 @@ pub(super) async fn run(args: PromoteArgs, target: &ClientArgs) -> Result<(), Fa
         force: Some(args.force),
         ignore_clients: Some(args.ignore_clients),
     };
-    let promoting = take_over(&endpoints, post("/v1/follow/promote", body(&options)));
+    let wait = PromotionWait::new(&target.cluster, &before);
+    let promoting = take_over(&endpoints, post("/v1/follow/promote", body(&options)), wait);
     let (after, json) = progress::during("promoting", promoting).await?;
     target.output.print(&json)?;
     notice!("{}", advice(&before, &after));
@@ -106,13 +109,45 @@ fn has_same_roles(before: &FollowStatus, after: &FollowStatus) -> bool {
         && before.promotions == after.promotions
 }
 
+/// The wait for the outcome of a promotion, which each sign of progress extends.
+pub(super) struct PromotionWait {
+    /// The time from the request to the end of the wait.
+    duration: Duration,
+    duration_max: Duration,
+    /// The revision and the copied records in the last status.
+    progress: (u64, Option<u64>),
+}
+
+impl PromotionWait {
+    pub(super) fn new(cluster: &Cluster, before: &FollowStatus) -> PromotionWait {
+        PromotionWait {
+            duration: SERVER_WAIT,
+            duration_max: match cluster.has_explicit_timeout {
+                true => cluster.timeout.max(SERVER_WAIT),
+                false => Duration::MAX,
+            },
+            progress: (before.revision, before.copied_records),
+        }
+    }
+
+    /// Only the phase `promoting` counts, because the server limits its duration.
+    fn observe(&mut self, status: &FollowStatus, elapsed: Duration) {
+        let progress = (status.revision, status.copied_records);
+        if status.phase == FollowPhase::Promoting && progress != self.progress {
+            self.progress = progress;
+            self.duration = (elapsed + SERVER_WAIT).min(self.duration_max);
+        }
+    }
+}
+
 /// Sends one request. A second one could start another attempt after an abort, so only the status is read again.
 pub(super) async fn take_over(
     endpoints: &Endpoints,
     request: Ask,
+    mut wait: PromotionWait,
 ) -> Result<(FollowStatus, Box<RawValue>), Fatal> {
     let request = request.wait(SERVER_WAIT);
-    let end = Instant::now() + SERVER_WAIT;
+    let started = Instant::now();
     let error = match send_for_status(endpoints, &request).await {
         Ok(status) => return Ok(status),
         Err(error @ Error::NoAnswer { unsent: true, .. }) => return Err(error.into()),
@@ -124,18 +159,26 @@ pub(super) async fn take_over(
             Ok((status, json)) if status.phase == FollowPhase::Primary => {
                 return Ok((status, json));
             }
-            Ok((FollowStatus { phase, .. }, _)) if !RUNNING.contains(&phase) => {
+            Ok((status, _)) if !RUNNING.contains(&status.phase) => {
+                let cause = match status.abort_reason {
+                    Some(reason) => format!("the last promotion was aborted: {reason}"),
+                    None => error.to_string(),
+                };
                 return Err(Fatal::failed(format!(
-                    "{error}; the cluster is {phase}: check `caucus follow status` before another attempt"
+                    "{cause}; the cluster is {}: check `caucus follow status` before another attempt",
+                    status.phase
                 )));
             }
-            Ok(_) | Err(_) if Instant::now() < end => sleep(POLL_INTERVAL).await,
-            Ok(_) | Err(_) => {
-                return Err(Fatal::failed(format!(
-                    "{error}; the promotion was not cancelled, and may still complete"
-                )));
-            }
+            Ok((status, _)) => wait.observe(&status, started.elapsed()),
+            // The next read may succeed, and the first error describes the promotion.
+            Err(_) => {}
         }
+        if started.elapsed() >= wait.duration {
+            return Err(Fatal::failed(format!(
+                "{error}; the promotion was not cancelled, and may still complete"
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -199,12 +242,41 @@ fn advice(before: &FollowStatus, after: &FollowStatus) -> String {
 
 #[cfg(test)]
 mod tests {
+    use clap::{Args as _, FromArgMatches as _};
     use serde_json::{Value, json};
 
     use super::*;
 
     fn parsed(status: Value) -> FollowStatus {
         serde_json::from_value(status).unwrap()
+    }
+
+    #[test]
+    fn progress_extends_the_wait_up_to_an_explicit_timeout() {
+        for (option, phase, revision, copied, expected_s) in [
+            (None, "promoting", 7, Some(4000), 560),
+            (None, "promoting", 8, None, 560),
+            (None, "promoting", 7, None, 60),
+            (None, "opening", 8, None, 60),
+            (Some("--timeout=1h"), "promoting", 7, Some(4000), 560),
+            (Some("--timeout=9m"), "promoting", 7, Some(4000), 540),
+            (Some("--timeout=10s"), "promoting", 7, Some(4000), 60),
+        ] {
+            let line = ["promote", "--endpoints=http://a:1"]
+                .into_iter()
+                .chain(option);
+            let matches =
+                Cluster::augment_args(clap::Command::new("promote")).get_matches_from(line);
+            let cluster = Cluster::from_arg_matches(&matches).unwrap();
+            let mut wait = PromotionWait::new(&cluster, &parsed(json!({ "revision": 7 })));
+            let status =
+                parsed(json!({ "phase": phase, "revision": revision, "copied_records": copied }));
+            // The repetition of a status is no progress.
+            for elapsed in [500, 530].map(Duration::from_secs) {
+                wait.observe(&status, elapsed);
+            }
+            assert_eq!(wait.duration.as_secs(), expected_s, "{option:?} {status:?}");
+        }
     }
 
     #[test]

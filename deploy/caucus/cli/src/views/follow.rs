@@ -26,6 +26,11 @@ const STATUS: &[Column<FollowStatus>] = &[
     ("Source revision", |it| cell(it.source_revision), Name),
     ("Lag", |it| cell(it.lag_ms), Latency),
     ("Recovery point age", |it| cell(it.recovery_lag_ms), Latency),
+    (
+        "Idempotency records copied",
+        |it| cell(it.copied_records),
+        Name,
+    ),
     ("Successor", |it| cell(&it.successor), Name),
     ("Last shared revision", |it| cell(it.diverged_at), Name),
     ("Failing for", |it| cell(&it.problem_since), Age),

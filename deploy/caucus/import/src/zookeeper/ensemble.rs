@@ -166,6 +166,7 @@ mod tests {
             cluster: Cluster {
                 endpoints: Vec::new(),
                 timeout: Duration::ZERO,
+                has_explicit_timeout: false,
                 waits_for_cluster: false,
                 tls: Default::default(),
                 sign_in: Default::default(),

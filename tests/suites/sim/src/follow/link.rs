@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::backup::ClusterMetadata;
-use caucus_api::shard::Item;
+use caucus_api::shard::{Item, MovedRequest, RequestCursor, RequestPage};
+use caucus_api::standby::PrimaryRequests;
 use caucus_follow::{
     ChangeBatch, Connector, Source, SourceError, SourceHead, SourceLease, SourceOptions,
     SourceResult, SourceStream, Ticket,
@@ -47,6 +48,8 @@ pub(super) struct SourceSide {
     pub(super) is_stream_paused: bool,
     /// The additional time that each response of a stream takes.
     pub(super) transfer_time: Option<Duration>,
+    /// The number of idempotency records. Each page has one record, and takes a second.
+    pub(super) records: u64,
     /// The number of requests for leases or accounts.
     pub(super) metadata_reads: u64,
     /// The share of the ordinary requests that suffer a fault, in thousandths.
@@ -105,6 +108,7 @@ impl SimSource {
             is_watch_opening: false,
             is_stream_paused: false,
             transfer_time: None,
+            records: 0,
             metadata_reads: 0,
             risk: [0, 2, 8][random.usize(0..3)],
             delay_max: random.u64(1..=40),
@@ -224,6 +228,36 @@ impl Source for SimSource {
     }
 
     /// etcd has no history holds.
+    fn requests(&self) -> SourceResult<'_, PrimaryRequests> {
+        let groups = Vec::from_iter((self.lock().records > 0).then_some(1));
+        Box::pin(ready(Ok(PrimaryRequests {
+            groups,
+            ..PrimaryRequests::default()
+        })))
+    }
+
+    fn request_page(&self, cursor: RequestCursor) -> SourceResult<'_, RequestPage> {
+        let (records, sequence) = (self.lock().records, cursor.sequence + 1);
+        let mut page = RequestPage {
+            next: Some(cursor),
+            ..RequestPage::default()
+        };
+        Box::pin(async move {
+            if sequence <= records {
+                sleep(Duration::from_secs(1)).await;
+                let outcome = Some(Default::default());
+                page.requests.push(MovedRequest {
+                    session: 1,
+                    sequence,
+                    outcome,
+                    ..MovedRequest::default()
+                });
+                (page.next, page.more) = (Some(RequestCursor { sequence, ..cursor }), true);
+            }
+            Ok(page)
+        })
+    }
+
     fn retain(&self, _: u64, _: Option<u64>) -> SourceResult<'_, ()> {
         ready(Ok(())).boxed()
     }

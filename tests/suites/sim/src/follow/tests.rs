@@ -358,3 +358,25 @@ fn an_interrupted_promotion_continues_only_behind_its_fence() {
         assert_eq!(case.source.lock().store.is_fenced(), !disarms);
     }
 }
+
+#[test]
+fn a_long_copy_of_idempotency_records_shows_its_progress_before_the_fence() {
+    let mut case = FollowCase::new();
+    assert_eq!(case.start(), Ok(()));
+    case.await_copy();
+    case.source.lock().records = 90;
+    let operator = follower(&case.process(), &case.source);
+    let observer = operator.clone();
+    // The promotion outlasts the request.
+    case.world.hosts[0].spawn(async move { _ = operator.promote(Default::default()).await });
+    let mut copied = 0;
+    for _ in 0..16 {
+        case.run_for(5000);
+        let state = observer.state();
+        assert!(state.copied_requests > copied, "{state:?}");
+        assert!(!case.source.lock().store.is_fenced());
+        copied = state.copied_requests;
+    }
+    case.until(|_| (observer.state().phase() == Phase::Primary).then_some(()));
+    assert_eq!(observer.state().copied_requests, 0);
+}

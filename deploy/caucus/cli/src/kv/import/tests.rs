@@ -101,6 +101,7 @@ async fn import(endpoints: Vec<String>, text: &str, retry_timeout: Duration) -> 
     let cluster = Cluster {
         endpoints,
         timeout: Duration::from_secs(5),
+        has_explicit_timeout: false,
         waits_for_cluster: false,
         tls: TlsArgs::default(),
         sign_in: SignIn::default(),
