@@ -276,6 +276,12 @@ impl WorkInventory<'_> {
         if let Some((_, remedy)) = obstacle.as_mut().filter(|_| !known.is_flipped) {
             remedy.push_str(", or run `caucus rebalance abort`");
         }
+        if let Some((why, _)) = obstacle
+            .as_mut()
+            .filter(|_| self.pending.rules.change.is_some())
+        {
+            why.push_str("; a change of the routing rules waits for this move, and no other move starts meanwhile");
+        }
         let what = format!("the move of keys from group {from} to group {to}");
         item(what, obstacle, WorkState::Copying)
     }

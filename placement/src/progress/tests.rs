@@ -5,16 +5,16 @@ use std::time::Duration;
 use caucus_api::placement::BlockedWork;
 use caucus_raft::Position;
 use caucus_ring::FormatLevel::{self, HoldsAndFollowing, Release0_5};
-use caucus_ring::{GroupId, NodeId, Ring, Vnode};
+use caucus_ring::{GroupId, NodeId, Ring, Rule, RuleEntry, Vnode};
 
 use super::WorkTracker;
 use crate::CatalogView;
-use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, NodeChange, Rebuild};
+use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, NodeChange, Rebuild, SetRules};
 use crate::controller::next_change;
 use crate::operate::{completion, new_groups};
 use crate::planner::scaling_tests::{cluster_of, join};
 use crate::planner::{PlannerLimits, VnodeLoad, Weights};
-use crate::scheduler::tests::healthy;
+use crate::scheduler::tests::{healthy, vnode_move};
 use crate::scheduler::{Constraints, Decision, Health, Hold, NodeImpairment, Policy, Proposal};
 
 const GROUP: GroupId = GroupId(1);
@@ -445,4 +445,25 @@ fn a_new_leader_blames_no_node_for_a_waiting_plan() {
         change(Some(3), None),
     );
     assert_eq!(constraints.hold(&proposal), Some(Hold::AwaitsReports));
+}
+
+#[test]
+fn a_stuck_move_names_the_rule_change_behind_it() {
+    let catalog = cluster_of(64, 3, 2, Release0_5);
+    let health = healthy(&catalog, &Weights::default());
+    let mut cluster = OperatedCatalog { catalog, health };
+    cluster.apply(vnode_move(&cluster.catalog, 1, 2));
+    cluster.health.unready.insert(GroupId(2));
+    let names_rules = |cluster: &OperatedCatalog| {
+        let blocked = super::explain(&cluster.catalog, &cluster.health);
+        assert!(blocked[0].remedy.contains("rebalance abort"), "{blocked:?}");
+        blocked[0].why.contains("routing rules")
+    };
+    assert!(!names_rules(&cluster));
+    let (prefix, rule) = (b"/a/".to_vec(), Rule::WholeKey);
+    cluster.apply(Command::SetRules(SetRules {
+        expected_version: 0,
+        entries: vec![RuleEntry { prefix, rule }],
+    }));
+    assert!(names_rules(&cluster));
 }

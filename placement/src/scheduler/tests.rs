@@ -46,7 +46,7 @@ pub(crate) fn keep_group_count(catalog: &mut Catalog) {
     }
 }
 
-pub(super) fn vnode_move(catalog: &Catalog, from: u32, to: u32) -> Command {
+pub(crate) fn vnode_move(catalog: &Catalog, from: u32, to: u32) -> Command {
     let (from, to) = (GroupId(from), GroupId(to));
     let first = catalog.owners().iter().position(|owner| *owner == from);
     let vnodes = VnodeSet::single(Vnode(first.unwrap() as u16));

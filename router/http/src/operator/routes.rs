@@ -157,8 +157,8 @@ async fn in_force(
         map = next.ok_or_else(|| {
             let why = match map.pending().moves.is_empty() {
                 true => "the groups have not responded yet; repeat the request to get the result",
-                false => "the rules change after the vnode moves in progress finish; repeat the request, or \
-                 pause the moves with `caucus rebalance pause`",
+                false => "the rules change after the vnode moves in progress finish; repeat the request to get the \
+                 result; `caucus cluster status` names a stuck move and its remedy",
             };
             Problem::new(Code::InProgress, why)
         })?;
