@@ -149,8 +149,8 @@ codes! {
     /// The body exceeds `REQUEST_BYTES_MAX`.
     BodyTooLarge "body_too_large" PAYLOAD_TOO_LARGE false "the request body is too large",
     BadContentType "bad_content_type" UNSUPPORTED_MEDIA_TYPE false "the content type is invalid or does not match the value",
-    /// The group has no quorum, no leader or no reachable node.
-    Unavailable "unavailable" SERVICE_UNAVAILABLE true "the key's group is unavailable",
+    /// A data group or the placement group has no quorum, no leader or no reachable node.
+    Unavailable "unavailable" SERVICE_UNAVAILABLE true "a required group or node is unavailable",
     /// Another store assigns the revisions, and the detail names it.
     Following "following" SERVICE_UNAVAILABLE false "the cluster follows another store",
     Busy "busy" SERVICE_UNAVAILABLE true "too many requests are waiting",
