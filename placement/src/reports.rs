@@ -223,6 +223,27 @@ impl Reports {
         self.of(&mut self.lock(), term, now).0.silent_for(node, now)
     }
 
+    /// Returns the reason why a node that is not yet suspect cannot be removed as dead.
+    pub(crate) fn why_alive(&self, term: u64, node: NodeId) -> String {
+        let now = (self.clock)();
+        let mut current = self.lock();
+        let (liveness, _) = self.of(&mut current, term, now);
+        let silence = liveness.silent_for(node, now);
+        let evidence = match (liveness.has_reported(node), silence.as_secs()) {
+            (true, _) if silence < REPORT_CURRENT_FOR => {
+                return format!("node {node} is up: drain it before removing it");
+            }
+            (true, seconds) => format!("has been silent for only {seconds} s"),
+            (false, seconds) => {
+                format!("has not reported to the placement leader that was elected {seconds} s ago")
+            }
+        };
+        format!(
+            "node {node} {evidence}, and may still be running: retry once its silence exceeds \
+             `balance.suspect_after_seconds`, or drain it"
+        )
+    }
+
     /// Returns node health as seen by the leader of `term`.
     pub(crate) fn health(&self, term: u64, catalog: &Catalog) -> Health {
         let now = (self.clock)();

@@ -403,15 +403,7 @@ impl Placement {
             return Ok(Command::ChangeNode(node, change));
         }
         if health.usable.contains(&node) {
-            let detail = match health.reporting.contains(&node) {
-                true => format!("node {node} is up: drain it before removing it"),
-                false => format!(
-                    "node {node} has been silent for only {} s, and may still be running: retry once its silence exceeds \
-                     `balance.suspect_after_seconds`, or drain it",
-                    self.reports.silence(term, node).as_secs()
-                ),
-            };
-            return Err(Rejected("node_alive", detail));
+            return Err(Rejected("node_alive", self.reports.why_alive(term, node)));
         }
         // The node's replicas are rebuilt elsewhere first. Below format level 13, only a repeated request removes it.
         let change = match takeover::has_replicas(&catalog, node) {

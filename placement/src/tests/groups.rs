@@ -217,20 +217,22 @@ async fn an_early_removal_of_a_dead_node_reports_its_silence() {
     for node in [1, 4] {
         register(&client, &members, node).await;
     }
-    // Node 4 sends no reports.
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let operation = Some(Operation::Node(LeavingNode {
-        node: 4,
-        change: leaving_node::Change::Remove.into(),
-        is_dead: true,
-        heir: 0,
-    }));
-    let response = members[&1].placement.operate(Operate { operation }).await;
-    let Ok(PlacementResponseBody::OperationResult(result)) = &response else {
-        panic!("{response:?}");
-    };
-    assert_eq!(result.refusal, "node_alive");
-    assert!(result.detail.contains("has been silent"), "{result:?}");
+    // Node 4 has just registered with a new leader, and then sends no reports.
+    for (pause_s, expected) in [(0, "node 4 is up"), (2, "has been silent")] {
+        tokio::time::sleep(Duration::from_secs(pause_s)).await;
+        let operation = Some(Operation::Node(LeavingNode {
+            node: 4,
+            change: leaving_node::Change::Remove.into(),
+            is_dead: true,
+            heir: 0,
+        }));
+        let response = members[&1].placement.operate(Operate { operation }).await;
+        let Ok(PlacementResponseBody::OperationResult(result)) = &response else {
+            panic!("{response:?}");
+        };
+        assert_eq!(result.refusal, "node_alive");
+        assert!(result.detail.contains(expected), "{result:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
