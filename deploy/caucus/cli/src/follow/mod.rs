@@ -58,8 +58,8 @@ Example:
         after_help = "A planned promotion pauses writes briefly and loses nothing; if it fails, the source remains in \
         charge. Use --force only if the source is lost: it fences the source as soon as that responds.
 
-The command waits until the promotion ends, or has made no progress for 60 s. An explicit --timeout also limits the \
-        whole wait, but to no less than 60 s.
+The command waits until the promotion ends, or has made no progress for 60 s. The whole wait is limited to two \
+        hours, or to an explicit --timeout, but to no less than 60 s.
 
 Examples:
   caucus follow promote

@@ -22,6 +22,8 @@ const RUNNING: [FollowPhase; 4] = [
     FollowPhase::Forcing,
     FollowPhase::Opening,
 ];
+/// The longest wait without an explicit timeout. The server's own limit of one hour restarts with each placement leader.
+const WAIT_MAX: Duration = Duration::from_secs(2 * 3600);
 
 /// Options of `caucus follow promote`.
 #[derive(Debug, clap::Args)]
@@ -124,13 +126,13 @@ impl PromotionWait {
             duration: SERVER_WAIT,
             duration_max: match cluster.has_explicit_timeout {
                 true => cluster.timeout.max(SERVER_WAIT),
-                false => Duration::MAX,
+                false => WAIT_MAX,
             },
             progress: (before.revision, before.copied_records),
         }
     }
 
-    /// Only the phase `promoting` counts, because the server limits its duration.
+    /// Only the phase `promoting` counts, because no other phase copies data.
     fn observe(&mut self, status: &FollowStatus, elapsed: Duration) {
         let progress = (status.revision, status.copied_records);
         if status.phase == FollowPhase::Promoting && progress != self.progress {
@@ -277,6 +279,19 @@ mod tests {
             }
             assert_eq!(wait.duration.as_secs(), expected_s, "{option:?} {status:?}");
         }
+    }
+
+    #[test]
+    fn a_copy_that_keeps_restarting_does_not_extend_the_wait_forever() {
+        let command = Cluster::augment_args(clap::Command::new("promote"));
+        let matches = command.get_matches_from(["promote", "--endpoints=http://a:1"]);
+        let cluster = Cluster::from_arg_matches(&matches).unwrap();
+        let mut wait = PromotionWait::new(&cluster, &parsed(json!({})));
+        for minute in 0..180_u64 {
+            let status = parsed(json!({ "phase": "promoting", "copied_records": minute % 10 }));
+            wait.observe(&status, Duration::from_secs(60 * minute));
+        }
+        assert_eq!(wait.duration, WAIT_MAX);
     }
 
     #[test]

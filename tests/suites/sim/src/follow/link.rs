@@ -227,7 +227,6 @@ impl Source for SimSource {
         self.call(|_| Arc::default())
     }
 
-    /// etcd has no history holds.
     fn requests(&self) -> SourceResult<'_, PrimaryRequests> {
         let groups = Vec::from_iter((self.lock().records > 0).then_some(1));
         Box::pin(ready(Ok(PrimaryRequests {
@@ -258,6 +257,7 @@ impl Source for SimSource {
         })
     }
 
+    /// etcd has no history holds.
     fn retain(&self, _: u64, _: Option<u64>) -> SourceResult<'_, ()> {
         ready(Ok(())).boxed()
     }
