@@ -49,7 +49,7 @@ const FREEZE_MAX: Duration = Duration::from_millis(1500);
 /// The limit doubles this often if the groups themselves are too slow for it, because the move would otherwise restart forever.
 const FREEZE_DOUBLINGS_MAX: u64 = 2;
 /// The maximum wait for lock holders and ending leases behind the freeze gate. A rejected write also waits for the freeze,
-/// and must then finish within the default request timeout of 5 s.
+/// and must then finish within the default request timeout of 5 s. Only a doubled freeze exceeds that timeout.
 const GATE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The gate stays open for this long after it has not helped, for example because a coordinator is unavailable.
 const GATE_BACKOFF: Duration = Duration::from_secs(15);
