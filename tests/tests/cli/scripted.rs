@@ -316,3 +316,23 @@ fn a_repeated_recovery_waits_for_the_replication_factor() {
         assert_eq!(ended.code, Some(code), "{ended:?}");
     }
 }
+
+#[test]
+fn early_rejections_keep_the_exit_codes_of_release_0_5() {
+    let node = scripted_node("");
+    for (condition, code) in [("count(/a/*) = -1", 1), ("count(/a/*) = x", 2)] {
+        run_at(&node, &["txn", "--if", condition, "--then", "get /a"]).fails(code, &["count must"]);
+    }
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let args = format!("rebalance apply {}", file.path().display());
+    for (plan, code) in [
+        ("{", 2),
+        ("{}", 2),
+        (r#"{"steps": [1]}"#, 2),
+        (r#"{"steps": [{}]}"#, 1),
+        (r#"{"steps": [], "epoch": "x"}"#, 1),
+    ] {
+        std::fs::write(file.path(), plan).expect("a plan");
+        run_at(&node, &args).fails(code, &["not a plan"]);
+    }
+}

@@ -55,7 +55,7 @@ pub struct Args {
 pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let body = match &args.file {
         Some(file) => text::read(file)?,
-        None => body(&of_short_forms(&args).map_err(Fatal::setup)?),
+        None => body(&of_short_forms(&args)?),
     };
     crate::request::check_size("the transaction", body.len())?;
     let is_read = serde_json::from_str::<Txn<'_>>(&body).is_ok_and(|txn| only_reads(&txn));
@@ -94,7 +94,7 @@ fn only_reads(txn: &Txn<'_>) -> bool {
     })
 }
 
-fn of_short_forms(args: &Args) -> Result<Txn<'_>, String> {
+fn of_short_forms(args: &Args) -> Result<Txn<'_>, Fatal> {
     for text in args.compares.iter().filter(|text| is_ambiguous(text)) {
         crate::notice!(
             "warning: the value in `{text}` begins with `=` or `>`; put a space after the operator"
@@ -102,7 +102,7 @@ fn of_short_forms(args: &Args) -> Result<Txn<'_>, String> {
     }
     let (then, otherwise) = (operations(&args.then)?, operations(&args.otherwise)?);
     if then.is_empty() && otherwise.is_empty() {
-        return Err("specify a FILE, or --then or --else".to_owned());
+        return Err(Fatal::setup("specify a FILE, or --then or --else"));
     }
     let compares = args.compares.iter().map(|text| compare(text));
     Ok(Txn {
@@ -112,13 +112,15 @@ fn of_short_forms(args: &Args) -> Result<Txn<'_>, String> {
     })
 }
 
-fn operations(texts: &[String]) -> Result<Vec<TxnOperation<'_>>, String> {
-    texts.iter().map(|text| operation(text)).collect()
+fn operations(texts: &[String]) -> Result<Vec<TxnOperation<'_>>, Fatal> {
+    let parsed = texts.iter().map(|text| operation(text));
+    parsed.collect::<Result<_, _>>().map_err(Fatal::setup)
 }
 
 /// Parses `FIELD(KEY) IS VALUE`.
-fn compare(text: &str) -> Result<TxnCompare<'_>, String> {
-    let wrong = || format!("--if expects FIELD(KEY) = VALUE with one of = != < >, not `{text}`");
+fn compare(text: &str) -> Result<TxnCompare<'_>, Fatal> {
+    let form = "FIELD(KEY) = VALUE with one of = != < >";
+    let wrong = || Fatal::setup(format!("--if expects {form}, not `{text}`"));
     let (field, rest) = text.split_once('(').ok_or_else(wrong)?;
     let (key, rest) = key_and_rest(rest).ok_or_else(wrong)?;
     let (is, operand) = operator_and_operand(rest).ok_or_else(wrong)?;
@@ -131,7 +133,7 @@ fn compare(text: &str) -> Result<TxnCompare<'_>, String> {
         ..TxnCompare::default()
     };
     let field = field.trim();
-    let no_integer = |_| format!("--if: {field} must be an integer, not `{text}`");
+    let no_integer = |_| Fatal::setup(format!("--if: {field} must be an integer, not `{text}`"));
     let number = text.trim().parse::<i64>().map_err(no_integer);
     match field {
         "version" => compare.version = Some(number?),
@@ -139,14 +141,16 @@ fn compare(text: &str) -> Result<TxnCompare<'_>, String> {
         "revision" => compare.revision = Some(number?),
         "number" => compare.number = Some(number?),
         "count" => {
-            let negative = |_| format!("--if: count must not be negative, but is `{text}`");
+            // Scripts rely on exit code 1, as for a transaction that the cluster refuses.
+            let negative =
+                |_| Fatal::failed(format!("--if: count must not be negative, but is `{text}`"));
             compare.count = Some(u64::try_from(number?).map_err(negative)?);
         }
         "value" => compare.value = Some(Cow::Owned(value_of(text))),
         _ => {
-            return Err(format!(
+            return Err(Fatal::setup(format!(
                 "--if supports the fields version, create_revision, revision, number, count, value, not `{field}`"
-            ));
+            )));
         }
     }
     Ok(compare)
@@ -287,7 +291,11 @@ mod tests {
             "version(/a) ~ 0",
             "version(/a) = x",
         ] {
-            assert!(compare(wrong).unwrap_err().starts_with("--if"), "{wrong}");
+            let error = compare(wrong).unwrap_err();
+            assert!(
+                error.code == 2 && error.message.starts_with("--if"),
+                "{wrong}"
+            );
         }
         for wrong in [
             "put /a",
@@ -314,7 +322,10 @@ mod tests {
 
     #[test]
     fn a_space_separates_the_operator_from_the_value() {
-        let parsed = |rest: &str| compare(&format!("value(/a) {rest}")).map(|it| body(&it));
+        let parsed = |rest: &str| {
+            let text = format!("value(/a) {rest}");
+            compare(&text).map(|it| body(&it)).map_err(|it| it.message)
+        };
         assert_eq!(parsed("== x"), parsed("= x"));
         assert_eq!(parsed("<> x"), parsed("!= x"));
         assert_eq!(parsed("!== x"), parsed("!= x"));

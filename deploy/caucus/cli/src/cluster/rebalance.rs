@@ -197,21 +197,23 @@ fn last_applied(history: &[PlanStatus]) -> Option<u64> {
 }
 
 fn read(file: &Path) -> Result<SavedPlan, Fatal> {
-    parse(&text::read(file)?).map_err(|why| {
+    parse(&text::read(file)?).map_err(|Fatal { code, message }| {
         let file = text::name(file);
-        Fatal::setup(format!(
-            "{file}: not a plan from `caucus rebalance plan -o json`: {why}"
-        ))
+        let message = format!("{file}: not a plan from `caucus rebalance plan -o json`: {message}");
+        Fatal { code, message }
     })
 }
 
-fn parse(text: &str) -> Result<SavedPlan, String> {
-    let json: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let plan = json.is_object().then(|| PlanToApply::deserialize(&json));
-    let plan = plan.transpose().map_err(|error| error.to_string())?;
-    let plan = plan.filter(|plan| plan.steps.is_some());
+fn parse(text: &str) -> Result<SavedPlan, Fatal> {
+    let json: Value = serde_json::from_str(text).map_err(Fatal::setup)?;
+    let steps = json["steps"].as_array();
+    let steps = steps.ok_or_else(|| Fatal::setup("the list `steps` is missing"))?;
+    if !steps.iter().all(Value::is_object) {
+        return Err(Fatal::setup("each step must be an object"));
+    }
     Ok(SavedPlan {
-        plan: plan.ok_or("the list `steps` is missing")?,
+        // Scripts rely on exit code 1 for an invalid field, as for a plan that the cluster refuses.
+        plan: PlanToApply::deserialize(&json).map_err(Fatal::failed)?,
         json: json.to_string(),
     })
 }
@@ -243,7 +245,7 @@ mod tests {
     fn an_invalid_plan_is_refused_with_its_cause() {
         let saved = parse(r#"{"steps": [], "unknown": 1}"#).unwrap();
         assert_eq!(saved.json, r#"{"steps":[],"unknown":1}"#);
-        let refusal = |text| parse(text).err().unwrap();
+        let refusal = |text| parse(text).err().unwrap().message;
         assert_eq!(
             refusal("{\"steps\": [],\n}"),
             "trailing comma at line 2 column 1"
