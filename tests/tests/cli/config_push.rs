@@ -108,3 +108,21 @@ fn a_refused_push_publishes_nothing() {
     client.delete(schema).done();
     assert_eq!(changes(push(&cluster, dir, &in_parts)).len(), 71);
 }
+
+#[test]
+fn each_allowed_syntax_error_causes_one_warning() {
+    // The cluster names only the first files, and counts the others.
+    const FILES: usize = 21;
+    let cluster = DevCluster::start(Options::nodes(1));
+    let temporary = tempfile::tempdir().expect("a directory");
+    for (n, extension) in (0..FILES).zip(["json", "toml", "yaml"].iter().cycle()) {
+        write(temporary.path(), &format!("{n}.{extension}"), "{");
+    }
+    for option in ["--dry-run", ""] {
+        let options = format!("app --allow-syntax-errors --no-diff {option}");
+        let pushed = push(&cluster, temporary.path(), options.trim_end());
+        pushed.assert_stderr(0, &["0.json: invalid JSON"]);
+        let warnings = pushed.stderr.matches("warning: ").count();
+        assert_eq!(warnings, FILES, "{}", pushed.stderr);
+    }
+}

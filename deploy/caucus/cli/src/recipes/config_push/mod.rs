@@ -82,7 +82,7 @@ pub(crate) struct PushedPath {
 }
 
 pub(super) async fn push(args: PushArgs, target: &RecipeArgs) -> Result<(), Fatal> {
-    let client = target.cluster.client()?;
+    let client = Client::of(target.cluster.connect()?.on_warning(warn_unless_syntax));
     let changes = find_changes(&args, &client).await?;
     check_syntax(&args, &changes)?;
     if !args.no_diff {
@@ -158,6 +158,14 @@ async fn find_changes(args: &PushArgs, client: &Client) -> Result<Vec<FileChange
         }
     }
     Ok(changes)
+}
+
+/// Omits the cluster's warnings about syntax, because [`check_syntax`] has already checked every file.
+fn warn_unless_syntax(warning: &str) {
+    let topics = ["` has invalid ", "malformed files", "whose syntax"];
+    if !topics.iter().any(|topic| warning.contains(topic)) {
+        notice!("warning: {warning}");
+    }
 }
 
 fn check_syntax(args: &PushArgs, changes: &[FileChange]) -> Result<(), Fatal> {
