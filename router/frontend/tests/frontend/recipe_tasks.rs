@@ -12,6 +12,7 @@ use caucus_recipes::config::{ConfigWatch, Path};
 use caucus_recipes::elections::{self, Candidacy};
 use caucus_recipes::responses;
 use caucus_recipes::services::{self, Health, Instance, Status, check};
+use caucus_recipes::topics;
 use caucus_ring::Revision;
 use caucus_router::{Completion, Listing};
 use tokio::time::{Instant, sleep, timeout};
@@ -202,4 +203,47 @@ async fn expired_responses_are_removed_in_chunks_without_a_request() {
     }
     counts.dedup();
     assert_eq!(counts, [1205, 705, 205, 5, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_sweep_applies_the_age_limits_of_idle_topics_page_by_page() {
+    // One message, with the time 0 or a time in the future.
+    const OLD: &[u8] = b"\x0a\x00";
+    const NEW: &[u8] = b"\x0a\x00\x10\xff\xff\xff\xff\xff\xff\x7f";
+    const LIMITED: &[u8] = br#"{"age_seconds_max": 60}"#;
+    let node = InProcessNode::start(&Default::default()).await;
+    let system = node.frontend.as_system();
+    let put = |txn: TxnBuilder, key: String, value: &'static [u8]| {
+        let put = Put {
+            value: value.into(),
+            ..Put::default()
+        };
+        txn.put(&format!("/@topic/{key}").into(), put)
+    };
+    let fillers = (0..500).fold(TxnBuilder::new(), |txn, n| {
+        put(txn, format!("m{n}/p"), b"{}")
+    });
+    system.execute(fillers, None, deadline()).await.unwrap();
+    let cases = [
+        ("a-corrupt", &b"?"[..], [OLD, OLD, OLD]),
+        ("b", LIMITED, [OLD, NEW, NEW]),
+        ("c", b"{}", [OLD, OLD, OLD]),
+        ("z", LIMITED, [OLD, OLD, OLD]),
+    ];
+    for (topic, policy, batches) in cases {
+        let mut txn = put(TxnBuilder::new(), format!("{topic}/p"), policy);
+        txn = put(txn, format!("{topic}/n"), b"3");
+        for (offset, batch) in batches.into_iter().enumerate() {
+            txn = put(txn, format!("{topic}/m/{offset:020}"), batch);
+        }
+        system.execute(txn, None, deadline()).await.unwrap();
+    }
+    tokio::spawn(topics::sweep_periodically(node.frontend.clone()));
+    for (pause, expected) in [(30, [1, 0, 0]), (60, [1, 0, 2])] {
+        sleep(pause * STEP).await;
+        for (topic, first) in ["b", "c", "z"].into_iter().zip(expected) {
+            let status = topics::show(&system, topic, deadline()).await.unwrap();
+            assert_eq!(status.first, first, "{topic} after {pause} s");
+        }
+    }
 }

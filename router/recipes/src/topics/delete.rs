@@ -7,7 +7,6 @@ use caucus_access::Frontend;
 use caucus_api::shard::compare::Target;
 use caucus_api::shard::{Item, Put, TxnDone};
 use caucus_api::txn::TxnBuilder;
-use caucus_metrics::BackgroundTask;
 use caucus_ring::{FormatLevel, Revision};
 use caucus_router::{Completion, Listing, Outcome, Reason, Transacted};
 use caucus_sync::Backoff;
@@ -16,7 +15,6 @@ use tokio::time::{Instant, sleep};
 use super::view::{TOMBSTONE, is_tombstone};
 use super::{Error, KIND, inside, maintain};
 use crate::mirror::prefix_range;
-use crate::periodic::repair_periodically;
 use crate::{directory, key_in};
 
 /// The initial number of keys per transaction of a purge, which is halved if they are too large.
@@ -24,7 +22,6 @@ const PURGED_KEYS: usize = 1000;
 /// The number of index entries that a sweep or a listing reads.
 const INDEXED_MAX: usize = 1000;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 fn index_key(topic: &str) -> Bytes {
     key_in("trash", "topics", &[topic])
@@ -207,20 +204,8 @@ pub async fn deleted(frontend: &Frontend, deadline: Instant) -> Result<Vec<Strin
     Ok(found)
 }
 
-/// Completes interrupted purges at once, and then at intervals.
-pub async fn sweep_periodically(frontend: Frontend) {
-    let system = frontend.as_system();
-    let task = BackgroundTask::TopicRetention;
-    repair_periodically(
-        &system,
-        task,
-        (SWEEP_INTERVAL, caucus_ring::FormatLevel::Release0_5),
-        || sweep(&system),
-    )
-    .await;
-}
-
-async fn sweep(system: &Frontend) -> Result<(), Error> {
+/// Completes the interrupted purges.
+pub(super) async fn purge_all(system: &Frontend) -> Result<(), Error> {
     let mut swept = Ok(());
     for topic in indexed(system, Instant::now() + system.options().timeout).await? {
         // A restore may not have written all keys of the topic yet.

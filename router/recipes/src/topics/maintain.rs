@@ -29,7 +29,11 @@ pub(super) fn start(frontend: &Frontend, topic: &str) {
     });
 }
 
-async fn run(system: &Frontend, topic: &str, trimmer: &mut TopicTrimmer) -> Result<(), Error> {
+pub(super) async fn run(
+    system: &Frontend,
+    topic: &str,
+    trimmer: &mut TopicTrimmer,
+) -> Result<(), Error> {
     loop {
         let deadline = Instant::now() + system.options().timeout;
         match trimmer.step(system, topic, deadline).await? {

@@ -14,7 +14,8 @@
 //! conflict. It is stored as one key regardless of its number of messages, which makes batches fast.
 //!
 //! Messages are live keys, so compaction of the store does not affect them. Publishers enforce the retention policy,
-//! removing a bounded amount at a time. `router/PROTOCOLS.md` has the rules for generations and deletion.
+//! removing a bounded amount at a time, and a periodic sweep applies the age limits of idle topics. `router/PROTOCOLS.md` has
+//! the rules for generations and deletion.
 
 mod batch;
 mod consume;
@@ -25,6 +26,7 @@ mod publish;
 mod read;
 mod retain;
 mod subscribe;
+mod sweep;
 mod trim;
 mod turns;
 mod view;
@@ -32,11 +34,12 @@ mod view;
 pub use self::batch::{MESSAGES_MAX, Message, StoredMessage};
 pub use self::consume::{Fetched, ack, fetch, unacknowledged};
 pub use self::consumer::{Consumer, consumer, consumers, create_consumer, remove_consumer, seek};
-pub use self::delete::{deleted, remove, sweep_periodically};
+pub use self::delete::{deleted, remove};
 pub use self::publish::{Published, publish};
 pub use self::read::{TopicPage, page};
 pub use self::retain::{Policy, TopicStatus, set_policy, show};
 pub use self::subscribe::{Subscription, TopicDelivery, TopicPosition};
+pub use self::sweep::sweep_periodically;
 pub use self::view::TopicGeneration;
 
 use bytes::Bytes;

@@ -74,7 +74,7 @@ impl Policy {
             || self.is_too_old(removed.first_time_ms, now_ms)
     }
 
-    fn is_too_old(&self, time_ms: u64, now_ms: u64) -> bool {
+    pub(super) fn is_too_old(&self, time_ms: u64, now_ms: u64) -> bool {
         let age = now_ms.saturating_sub(time_ms);
         let limit = self.age_seconds_max;
         limit.is_some_and(|limit| age > limit.saturating_mul(1000))

@@ -1,0 +1,77 @@
+//! The periodic sweep, which completes interrupted purges and applies the age limits of idle topics.
+
+use std::time::Duration;
+
+use caucus_access::Frontend;
+use caucus_metrics::BackgroundTask;
+use caucus_ring::{FormatLevel, Revision};
+use caucus_router::Listing;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::retain::{status_of, status_reads};
+use super::trim::TopicTrimmer;
+use super::{Error, KIND, delete, maintain, messages_at};
+use crate::periodic::repair_periodically;
+use crate::{Freshness, names};
+
+const INTERVAL: Duration = Duration::from_secs(60);
+/// The number of topics whose age one run checks. It bounds the cost of the sweep for any number of topics.
+const TOPICS_MAX: usize = 500;
+
+/// Runs the sweep at once, and then at intervals.
+pub async fn sweep_periodically(frontend: Frontend) {
+    let (system, cursor) = (frontend.as_system(), Mutex::new(None));
+    let sweep = || async {
+        let purged = delete::purge_all(&system).await;
+        let trimmed = trim_next_topics(&system, &mut *cursor.lock().await).await;
+        purged.map_err(|error| error.to_string()).and(trimmed)
+    };
+    let schedule = (INTERVAL, FormatLevel::Release0_5);
+    repair_periodically(&system, BackgroundTask::TopicRetention, schedule, sweep).await;
+}
+
+/// Checks the topics after `cursor`, and advances it. A failed topic waits for the next pass, so it cannot block the others.
+async fn trim_next_topics(system: &Frontend, cursor: &mut Option<String>) -> Result<(), String> {
+    let (after, deadline) = (cursor.as_deref(), Instant::now() + system.options().timeout);
+    let page = names::list(system, KIND, after, TOPICS_MAX, Freshness::Latest, deadline).await;
+    let page = page.map_err(|error| error.to_string())?;
+    for topic in page.names {
+        // A restore may not have written all keys of the topic yet.
+        if system.unfinished_restore_count() > 0 {
+            return Ok(());
+        }
+        let topic = cursor.insert(topic);
+        let trimmed = trim_if_too_old(system, topic).await;
+        trimmed.map_err(|error| format!("topic {topic:?}: {error}"))?;
+    }
+    if !page.has_more {
+        *cursor = None;
+    }
+    Ok(())
+}
+
+/// Trims a topic whose oldest message may exceed the age limit. The check reads no messages.
+async fn trim_if_too_old(system: &Frontend, topic: &str) -> Result<(), Error> {
+    let deadline = Instant::now() + system.options().timeout;
+    let mut found = system.execute(status_reads(topic), None, deadline).await?;
+    let (status, view) = status_of(system, topic, &mut found, deadline).await?;
+    let (oldest_ms, now_ms) = (view.retention.first_time_ms, (system.options().unix_ms)());
+    let second = status.first.saturating_add(1);
+    if second >= status.next || !status.policy.is_too_old(oldest_ms, now_ms) {
+        return Ok(());
+    }
+    // The newest publication always stays, so a removal needs a second one.
+    let later = Listing {
+        start: messages_at(topic, second),
+        end: messages_at(topic, status.next),
+        limit: 1,
+        keys_only: true,
+        ..Listing::default()
+    };
+    let later = system.list(&later, Revision(0), deadline).await?;
+    if later.items.is_empty() {
+        return Ok(());
+    }
+    maintain::run(system, topic, &mut TopicTrimmer::default()).await
+}
