@@ -279,15 +279,21 @@ impl Router {
         }
     }
 
-    /// Returns the latest revision known to have been granted at least `age` ago. The call also takes a sample.
+    /// Returns the latest revision known to have been granted at least `age` ago, by this node's samples or by the retention
+    /// clock. The call also takes a sample.
     pub async fn revision_at_age(
         &self,
         age: Duration,
         deadline: Instant,
     ) -> Result<AgeLookup, Error> {
         let revision = self.granted(deadline).await?;
+        let holds = self.holds(deadline).await?;
         let (timeline, now) = (&self.shared.granted.timeline, Instant::now());
         timeline.record(now, revision);
-        Ok(timeline.lookup(now, age))
+        let mut lookup = timeline.lookup(now, age);
+        for (revision, sample_age) in holds.revision_ages() {
+            lookup = lookup.with_sample(Revision(revision), sample_age, age);
+        }
+        Ok(lookup)
     }
 }

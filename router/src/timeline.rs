@@ -1,9 +1,9 @@
 //! Maps an age to a revision, for compaction by age.
 //!
 //! A router samples the last granted revision. A sample gets its time when the response arrives, so its revision is at least
-//! as old as the sample. The samples are in memory and use the monotonic clock, so a restart loses them; automatic compaction
-//! therefore also uses the catalog's retention clock. Compaction does not use the recorded times of revisions, because a wall
-//! clock that jumps forward would then discard recent history.
+//! as old as the sample. The samples are in memory and use the monotonic clock, so a restart loses them; compaction
+//! therefore also uses the catalog's retention clock, which is coarser and needs format level 14. Compaction does not use the
+//! recorded times of revisions, because a wall clock that jumps forward would then discard recent history.
 
 use std::sync::MutexGuard;
 use std::time::Duration;
@@ -30,6 +30,19 @@ pub enum AgeLookup {
         /// The age of the oldest sample.
         oldest: Duration,
     },
+}
+
+impl AgeLookup {
+    /// Extends the lookup of the age `wanted` by another sample.
+    pub(crate) fn with_sample(self, revision: Revision, age: Duration, wanted: Duration) -> Self {
+        match self {
+            Self::Found { revision: best, .. } if age < wanted || revision <= best => self,
+            Self::Unknown { oldest } if age < wanted => Self::Unknown {
+                oldest: oldest.max(age),
+            },
+            Self::Found { .. } | Self::Unknown { .. } => Self::Found { revision, age },
+        }
+    }
 }
 
 /// The samples, oldest first.

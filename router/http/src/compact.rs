@@ -59,7 +59,7 @@ async fn by_age(
         AgeLookup::Unknown { oldest } => {
             let known = oldest.as_secs();
             let detail = format!(
-                "nothing was compacted: this node has tracked revisions only since its start, for {known} s; \
+                "nothing was compacted: the ages of revisions are known only for the last {known} s; \
                  retry in {} s, keep at most {known} s, or compact to a revision",
                 seconds - known
             );

@@ -11,6 +11,9 @@ use super::{COLLECT_INTERVAL, LIMIT};
 use crate::retention::Retention;
 use crate::{Error, Router};
 
+/// The interval of the ticks without a limit by age, when only manual compactions use the clock.
+const MANUAL_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Measures the time since the last tick, during one leadership.
 struct Stopwatch {
     leads_since: Instant,
@@ -54,9 +57,6 @@ impl Router {
         keeps: Retention,
         as_leader: impl Fn() -> Option<HistoryHolds>,
     ) {
-        if keeps.age.is_zero() {
-            return;
-        }
         let mut leadership = None;
         loop {
             sleep(COLLECT_INTERVAL).await;
@@ -66,9 +66,11 @@ impl Router {
             };
             let now = Instant::now();
             let stopwatch = leadership.get_or_insert_with(|| Stopwatch::start(&state, now));
-            if stopwatch.is_due(keeps.turn(), now)
-                && let Err(error) = self.log_tick(keeps, state, stopwatch).await
-            {
+            let is_due = match keeps.age.is_zero() {
+                true => now - stopwatch.seen_at >= MANUAL_INTERVAL,
+                false => stopwatch.is_due(keeps.turn(), now),
+            };
+            if is_due && let Err(error) = self.log_tick(keeps, state, stopwatch).await {
                 BackgroundTask::Compaction.retries(error);
             }
         }
@@ -86,13 +88,16 @@ impl Router {
         stopwatch: &mut Stopwatch,
     ) -> Result<(), Error> {
         let deadline = Instant::now() + LIMIT;
-        let newest = self.granted(deadline).await?.0;
-        // An idle cluster stops logging once all of its revisions are old enough.
-        if state.revision_older_than(keeps.age) < newest {
+        let newest = self.last_granted(deadline).await?.revision;
+        // An idle cluster stops logging once all of its revisions exceed the limit.
+        if keeps.age.is_zero() || state.revision_older_than(keeps.age) < newest {
             let tick = stopwatch.tick(newest, Instant::now());
             state = self.change_holds(tick, deadline).await?;
         }
         stopwatch.restart(&state, Instant::now());
+        if keeps.age.is_zero() {
+            return Ok(());
+        }
         // A short leadership can end before the next regular check.
         self.update_due(keeps, deadline).await
     }

@@ -109,7 +109,7 @@ fn compaction_by_age_keeps_newer_history() {
     );
     assert_eq!(compact("1").code, Some(2));
 
-    // A restart loses the samples, and the node does not guess.
+    // A restarted node does not guess an age beyond the samples.
     kv::put(&mut client, "/a/key", &json!(3));
     cluster.kill(1);
     cluster.revive(1);

@@ -1,17 +1,19 @@
-//! Tests of a compaction that reaches only some groups.
+//! Tests of compaction by age, and of a compaction that reaches only some groups.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use caucus_api::holds::HistoryHolds;
-use caucus_api::shard::{Listed, Reply, Request, SessionProgress};
+use caucus_api::shard::{Listed, Put, Reply, Request, SessionProgress};
+use caucus_api::txn::TxnBuilder;
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody};
 use caucus_ring::Revision;
-use caucus_router::{Outcome, Retention};
-use tokio::time::{Instant, timeout};
+use caucus_router::{AgeLookup, Outcome, Retention};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::cancellations::router;
+use crate::disconnects::node::InProcessNode;
 
 /// The compacted revisions of three groups. Group 1 is busy until `has_recovered`.
 #[derive(Default)]
@@ -105,4 +107,35 @@ async fn a_compaction_that_may_have_met_its_own_effect_has_an_unknown_outcome() 
         let is_unknown = failed.await.unwrap_err().outcome == Outcome::Unknown;
         assert_eq!(is_unknown, losing != 0, "{losing} {rejecting}");
     }
+}
+
+/// The node has no retention policy and takes no samples in memory, so it knows as little as a restarted node.
+#[tokio::test(start_paused = true)]
+async fn compaction_by_age_uses_the_stored_ages() {
+    const MINUTE: Duration = Duration::from_secs(60);
+    let node = InProcessNode::start(&Default::default()).await;
+    let (system, router) = (node.frontend.as_system(), &node.serving().router);
+    let mut revisions = Vec::new();
+    for pause in [2 * MINUTE, 2 * MINUTE + MINUTE / 2] {
+        let put = TxnBuilder::new().put(&"/a/key".into(), Put::default());
+        let done = system.execute(put, None, Instant::now() + MINUTE).await;
+        revisions.push(done.unwrap().revision);
+        sleep(pause).await;
+    }
+    let lookup = async |age| {
+        let found = router.revision_at_age(age, Instant::now() + MINUTE).await;
+        found.unwrap()
+    };
+    // The second write is two and a half minutes old.
+    for (keep, expected) in [(170, revisions[0]), (30, revisions[1])] {
+        let found = lookup(Duration::from_secs(keep)).await;
+        let AgeLookup::Found { revision, age } = found else {
+            panic!("{keep}: {found:?}");
+        };
+        assert_eq!(revision, expected, "{keep}");
+        assert!(age.as_secs() >= keep, "{keep}: {age:?}");
+    }
+    let found = lookup(5 * MINUTE).await;
+    let is_unknown = matches!(found, AgeLookup::Unknown { oldest } if oldest >= 3 * MINUTE);
+    assert!(is_unknown, "{found:?}");
 }

@@ -43,9 +43,15 @@ impl HistoryHolds {
 
     /// Returns the latest revision known to have been granted at least `age` ago, or 0.
     pub fn revision_older_than(&self, age: Duration) -> u64 {
+        let found = self.revision_ages().rfind(|it| it.1 >= age);
+        found.map_or(0, |(revision, _)| revision)
+    }
+
+    /// Returns the sampled revisions with a lower bound of their ages, oldest first.
+    pub fn revision_ages(&self) -> impl DoubleEndedIterator<Item = (u64, Duration)> {
         let now_ms = self.clock_ms();
-        let is_old = |it: &&AgeSample| Duration::from_millis(now_ms - it.clock_ms) >= age;
-        self.ages.iter().rfind(is_old).map_or(0, |it| it.revision)
+        let samples = self.ages.iter();
+        samples.map(move |it| (it.revision, Duration::from_millis(now_ms - it.clock_ms)))
     }
 
     pub(super) fn tick(&mut self, tick: RetentionTick) {
@@ -54,7 +60,10 @@ impl HistoryHolds {
             return;
         }
         let (revision, removable) = (tick.revision, self.removable);
-        self.ages.retain(|it| it.revision >= removable);
+        // The oldest sample stays, so that an age beyond the remaining history is known to have nothing to discard.
+        let oldest = self.ages.first().copied();
+        self.ages
+            .retain(|it| it.revision >= removable || Some(*it) == oldest);
         self.ages.push(AgeSample { revision, clock_ms });
         let mut index = 1;
         while let Some(next_ms) = self.ages.get(index + 1).map(|next| next.clock_ms) {
@@ -108,6 +117,7 @@ mod tests {
         }
         assert_eq!(state.apply(&HoldCommand::Remove(DAY_S)), Ok(true));
         assert_eq!(state.apply(&tick(DAY_S * 1000, 1, DAY_S)), Ok(true));
-        assert_eq!(state.ages.len(), 2);
+        assert_eq!(state.ages.len(), 3);
+        assert_eq!(state.revision_older_than(Duration::from_secs(3600)), 60);
     }
 }
