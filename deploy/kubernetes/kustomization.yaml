@@ -10,4 +10,4 @@ resources:
   - statefulset.yaml
 images:
   - name: caucus
-    newTag: 0.5.0
+    newTag: 0.6.0

@@ -55,7 +55,7 @@ spec:
               app.kubernetes.io/name: "caucus"
       initContainers:
         - name: prepare-volume
-          image: "caucus:0.5.0"
+          image: "caucus:0.6.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -86,7 +86,7 @@ spec:
               mountPath: /var/lib/caucus
       containers:
         - name: caucus
-          image: "caucus:0.5.0"
+          image: "caucus:0.6.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
