@@ -24,9 +24,9 @@ fn every_option_is_in_the_help_of_its_command() {
         for (_, option) in of_one {
             let shown = help.lines().any(|line| {
                 let mut args = line.split_whitespace();
-                // `-o, --output <OUTPUT>`
+                // `-o, --output <OUTPUT>` or `--reserve[=<DURATION>]`
                 let name = args.find(|word| !word.ends_with(','));
-                name == Some(option)
+                name.and_then(|name| name.split('[').next()) == Some(option)
             });
             assert!(shown, "`caucus {command}` has no {option}:\n{help}");
         }
