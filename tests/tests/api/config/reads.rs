@@ -90,8 +90,11 @@ fn serializable_reads_need_no_quorum() {
     }
     let stale = |target: &str| format!("/v1/config{target}&consistency=serializable");
     let effective = stale("?effective=app/base,site/own");
+    // The list of namespaces reads every group, whose local replica may not even have applied its vnodes yet.
     wait_until("the node to have the values", LIMIT, || {
-        client.get(&effective).json()["revision"].as_u64() >= Some(revision)
+        let response = client.get(&stale("?"));
+        let at = response.header("caucus-revision");
+        at.and_then(|at| at.parse().ok()) >= Some(revision)
     });
     cluster.kill(2);
     cluster.kill(3);
