@@ -131,9 +131,8 @@ impl Router {
             let mut wanted = None;
             if let Some((sent, error)) = failed {
                 let is_rules_mismatch = matches!(error, AttemptError::Failure(Failure::Rules));
-                // This rare path is boxed to keep the common future small.
                 let next = self.after_error(target, &body, sent, error, &mut retry, deadline);
-                wanted = Box::pin(next).await?;
+                wanted = next.await?;
                 if is_rules_mismatch {
                     body = std::borrow::Cow::Owned(self.with_current_rules(&body));
                 }
@@ -328,6 +327,7 @@ impl Router {
     }
 
     /// Updates the leader hint after a failed attempt, backs off if necessary, and returns the node to try next.
+    /// This rare path is boxed to keep the common future small.
     fn after_error<'a>(
         &'a self,
         target: RouteTarget<'a>,

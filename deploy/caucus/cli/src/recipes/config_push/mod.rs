@@ -162,8 +162,9 @@ async fn find_changes(args: &PushArgs, client: &Client) -> Result<Vec<FileChange
 
 /// Omits the cluster's warnings about syntax, because [`check_syntax`] has already checked every file.
 fn warn_unless_syntax(warning: &str) {
-    let topics = ["` has invalid ", "malformed files", "whose syntax"];
-    if !topics.iter().any(|topic| warning.contains(topic)) {
+    let counts = ["further malformed files: ", "files whose syntax "];
+    let names_file = warning.starts_with('`') && warning.contains("` has invalid ");
+    if !names_file && !counts.iter().any(|count| warning.starts_with(count)) {
         notice!("warning: {warning}");
     }
 }
