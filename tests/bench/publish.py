@@ -1,6 +1,7 @@
 """Writes generated sections of the manual.
 
-Invariant: all sections come from the binary and the processor that the section `build` of the benchmarks page names.
+Invariant: a section comes from the binary and the processor that the section `build` of the benchmarks page names, unless its
+first sentence names an earlier build.
 """
 
 import hashlib
@@ -19,6 +20,8 @@ SECTIONS = {
     "profiles": (programs.ROOT / "tests/bench/README.md", "compare"),
     "partial": (programs.ROOT / "docs/operate/failures.md", "partial"),
     "tenfold": (programs.ROOT / "docs/operate/sizing.md", "tenfold")}
+CURRENT_BUILD = "The figures come from "
+EARLIER_BUILD = "These figures come from an earlier build: "
 
 
 def sha256(program: pathlib.Path) -> str:
@@ -46,8 +49,10 @@ def content(section: str) -> str:
 
 
 def outdated(measured_build: str) -> list[str]:
-    """The sections with figures of another build."""
-    return [] if measured_build in content("build") else [section for section in SECTIONS if content(section)]
+    """The sections with figures of another build that they do not name."""
+    if measured_build in content("build"):
+        return []
+    return [section for section in SECTIONS if content(section) and not content(section).startswith(EARLIER_BUILD)]
 
 
 def require_same_build(measured_build: str | None) -> None:
@@ -55,13 +60,14 @@ def require_same_build(measured_build: str | None) -> None:
         raise Failed("--write does not mix builds: the saved results do not name theirs; measure them again")
     if sections := outdated(measured_build):
         raise Failed(f"--write does not mix builds: the manual's sections {', '.join(sections)} do not come from "
-                     f"{measured_build}; `compare --write --new-build` empties them")
+                     f"{measured_build}; `compare --write --new-build` labels them with their own build")
 
 
-def discard_other_builds(measured_build: str) -> None:
+def label_other_builds(measured_build: str) -> None:
+    """Moves the name of the previous build into each of its sections."""
+    label = EARLIER_BUILD + content("build").partition("\n")[0].removeprefix(CURRENT_BUILD)
     for section in outdated(measured_build):
-        machine.note(f"emptying the section {section} of {SECTIONS[section][0]}")
-        report.write_section(*SECTIONS[section])
+        report.write_section(*SECTIONS[section], *([] if section == "build" else [label, content(section)]))
 
 
 def settings(changed: Sequence[str]) -> str:
@@ -73,6 +79,6 @@ def write(run: dict[str, Any], section: str, *paragraphs: str) -> None:
     require_same_build(run.get("build"))
     if not content("build"):
         report.write_section(*SECTIONS["build"], (
-            f"The figures come from {run['build']}.\nServers and clients shared those cores, {run['memory_gib']} GiB of memory "
+            f"{CURRENT_BUILD}{run['build']}.\nServers and clients shared those cores, {run['memory_gib']} GiB of memory "
             f"and one disk, on which a synced 4 KiB write takes {run['sync_ms_p50']:.2f} ms at the median."))
     report.write_section(*SECTIONS[section], *filter(None, paragraphs))

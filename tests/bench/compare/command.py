@@ -80,7 +80,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--known", type=pathlib.Path, help="results of an earlier run, for the parts not measured now")
     parser.add_argument("--resume", action="store_true",
                         help="skip the steps that --json already has; disturbed steps are repeated, except with --retries 0")
-    parser.add_argument("--new-build", action="store_true", help="with --write, first empty the tables of any other build")
+    parser.add_argument("--new-build", action="store_true", help="with --write, first label the tables of the previous build")
     parser.add_argument("--write", action="store_true", help="update the tables of these parts in the documentation")
 
 
@@ -134,7 +134,7 @@ def finish(options: argparse.Namespace, comparison: Comparison) -> int:
     """Prints, writes and checks the results of the parts that have run. Each optional part has its own table."""
     results, code = comparison.results, 0
     if options.new_build:
-        publish.discard_other_builds(comparison.description["build"])
+        publish.label_other_builds(comparison.description["build"])
     if set(options.parts) & set(DEFAULT_PARTS):
         code = finish_default_parts(options, comparison)
 

@@ -29,7 +29,12 @@ WRITES: list[tuple[str, str, object]] = [
     ("PUT", "config/app/db/pool?author=ops&comment=first", {"size": 5}),
     ("PUT", "config/app/db/pool?author=ops&comment=second", {"size": 9}),
     ("PUT", "config/app/db/pool?schema", {"properties": {"size": {"maximum": 100}}}),
+    ("PUT", "config/app/*.yml?schema", {"x-caucus-formats": ["yaml"], "required": ["name"]}),
+    ("PUT", "config/app/pool.yml", "name: main\n"),
     ("PUT", "services/web/one", {"address": "127.0.0.1", "port": 80, "tags": ["blue"], "ttl": TTL_S}),
+    ("PUT", "services/cache/one", {"address": "127.0.0.1", "port": 81, "weight": 5, "ttl": TTL_S}),
+    ("PUT", "services/cache/one/maintenance", {"reason": "disk replacement"}),
+    ("PUT", "services/db/one", {"address": "127.0.0.1", "port": PORT, "check": {"tcp": PORT, "interval": 3600, "failures": 100}}),
     ("POST", "topics/news/messages", {"messages": [{"value": f"m{offset}"} for offset in range(5)]}),
     ("PUT", "topics/news/consumers/reader", {"from": "first"}),
     ("POST", "topics/news/consumers/reader/ack", {"offset": 2}),
@@ -47,8 +52,8 @@ READS = [
     "kv?prefix=/app/", "kv?prefix=/counts/", "kv?prefix=/jobs/", "kv?prefix=/pods/", "kv/%2F%C3%BCber%2Fa%20b%25",
     "kv/%2Fapp%2Fname/history", "kv/%2Fgone/history", "kv/%2Fleased%2Fkey", "locks/release", "elections/release/leader",
     "counters/tickets", "barriers/gate", "config/app/db/pool", "config/app/db/pool?history", "config/app/db/pool?schema",
-    "services/web", "topics/news/messages?from=first", "topics/news/consumers/reader", "members/workers", "users", "roles",
-    "quotas", "routes",
+    "config/app/*.yml?schema", "config/app/pool.yml", "services/web", "services/cache/one", "services/db/one",
+    "topics/news/messages?from=first", "topics/news/consumers/reader", "members/workers", "users", "roles", "quotas", "routes",
 ]
 
 
