@@ -34,7 +34,7 @@ WRITES: list[tuple[str, str, object]] = [
     ("PUT", "services/web/one", {"address": "127.0.0.1", "port": 80, "tags": ["blue"], "ttl": TTL_S}),
     ("PUT", "services/cache/one", {"address": "127.0.0.1", "port": 81, "weight": 5, "ttl": TTL_S}),
     ("PUT", "services/cache/one/maintenance", {"reason": "disk replacement"}),
-    ("PUT", "services/db/one", {"address": "127.0.0.1", "port": PORT, "check": {"tcp": PORT, "interval": 3600, "failures": 100}}),
+    ("PUT", "services/db/one", {"address": "127.0.0.1", "port": PORT, "check": {"tcp": PORT, "interval": 600, "failures": 9}}),
     ("POST", "topics/news/messages", {"messages": [{"value": f"m{offset}"} for offset in range(5)]}),
     ("PUT", "topics/news/consumers/reader", {"from": "first"}),
     ("POST", "topics/news/consumers/reader/ack", {"offset": 2}),
