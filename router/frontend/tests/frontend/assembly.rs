@@ -28,6 +28,11 @@ use dispatch::Dispatch;
 pub(crate) const ADDRESS: &str = "node:1";
 const LIMIT: Duration = Duration::from_secs(10);
 
+tokio::task_local! {
+    /// The time by which one task sees the wall clock ahead of the node's other tasks.
+    pub(crate) static CLOCK_SKEW_MS: u64;
+}
+
 /// A node without a database.
 pub(crate) struct NoFacts;
 
@@ -78,7 +83,7 @@ pub(crate) fn settings() -> NodeSettings {
         raft: Default::default(),
         shard: Default::default(),
         router: RouterOptions {
-            unix_ms: || 1_790_000_000_000,
+            unix_ms: || 1_790_000_000_000 + CLOCK_SKEW_MS.try_with(|it| *it).unwrap_or(0),
             ..RouterOptions::default()
         },
         keeps: Default::default(),

@@ -18,6 +18,7 @@ use caucus_router::{Completion, Listing};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::assembly::CLOCK_SKEW_MS;
 use crate::disconnects::node::InProcessNode;
 
 const STEP: Duration = Duration::from_secs(1);
@@ -238,8 +239,12 @@ async fn the_sweep_applies_the_age_limits_of_idle_topics_page_by_page() {
         }
         system.execute(txn, None, deadline()).await.unwrap();
     }
-    tokio::spawn(topics::sweep_periodically(node.frontend.clone()));
-    for (pause, expected) in [(30, [1, 0, 0]), (60, [1, 0, 2])] {
+    // A sweep whose clock is ahead of the placement leader's never removes a message.
+    let sweep = || topics::sweep_periodically(node.frontend.clone());
+    tokio::spawn(CLOCK_SKEW_MS.scope(7_200_000, sweep()));
+    sleep(200 * STEP).await;
+    tokio::spawn(sweep());
+    for (pause, expected) in [(30, [0, 0, 0]), (60, [1, 0, 0]), (60, [1, 0, 2])] {
         sleep(pause * STEP).await;
         for (topic, first) in ["b", "c", "z"].into_iter().zip(expected) {
             let status = topics::show(&system, topic, deadline()).await.unwrap();

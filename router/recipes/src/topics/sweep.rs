@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use caucus_access::Frontend;
+use caucus_api::placement::TimesQuery;
 use caucus_metrics::BackgroundTask;
 use caucus_ring::{FormatLevel, Revision};
 use caucus_router::Listing;
@@ -18,13 +19,20 @@ use crate::{Freshness, names};
 const INTERVAL: Duration = Duration::from_secs(60);
 /// The number of topics whose age one run checks. It bounds the cost of the sweep for any number of topics.
 const TOPICS_MAX: usize = 500;
+/// The number of seconds by which a node's clock may be ahead of the placement leader's.
+const CLOCK_SKEW_S_MAX: u64 = 2;
 
-/// Runs the sweep at once, and then at intervals.
+/// Runs the sweep at once, and then at intervals. The first run ignores the age limits, because the clock of a machine that
+/// has just started may not be synchronized yet.
 pub async fn sweep_periodically(frontend: Frontend) {
     let (system, cursor) = (frontend.as_system(), Mutex::new(None));
+    let start = Instant::now();
     let sweep = || async {
         let purged = delete::purge_all(&system).await;
-        let trimmed = trim_next_topics(&system, &mut *cursor.lock().await).await;
+        let trimmed = match start.elapsed() < INTERVAL {
+            true => Ok(()),
+            false => trim_next_topics(&system, &mut *cursor.lock().await).await,
+        };
         purged.map_err(|error| error.to_string()).and(trimmed)
     };
     let schedule = (INTERVAL, FormatLevel::Release0_5);
@@ -71,6 +79,11 @@ async fn trim_if_too_old(system: &Frontend, topic: &str) -> Result<(), Error> {
     };
     let later = system.list(&later, Revision(0), deadline).await?;
     if later.items.is_empty() {
+        return Ok(());
+    }
+    // A clock that is ahead must not remove live messages, so the placement leader has to confirm it.
+    let times = system.time_marks(TimesQuery::default(), deadline).await?;
+    if times.is_none_or(|it| now_ms / 1000 > it.now_s + CLOCK_SKEW_S_MAX) {
         return Ok(());
     }
     maintain::run(system, topic, &mut TopicTrimmer::default()).await
