@@ -46,6 +46,7 @@ fn all_nodes_and_some_groups_are_replaced() {
             held.check(scene);
             drop(over);
             keeper.join().expect("all leases survive");
+            held.revoke(scene);
             done
         })
     });
@@ -198,6 +199,18 @@ impl HeldLeases {
         for (number, lease) in self.leases.iter().enumerate() {
             let record = kv::get(client, &key(number)).expect("the key of a renewed lease exists");
             assert_eq!(record["lease"], json!(lease));
+        }
+    }
+
+    /// The run's final checks wait until no lease is left, but not for the length of this TTL.
+    fn revoke(&self, scene: &RunContext) {
+        let client = &mut scene.nodes()[scene.member(0)];
+        let lock = self.lock["lease"].as_str().expect("a lease");
+        for lease in self.leases.iter().map(|lease| &**lease).chain([lock]) {
+            wait_until("the lease to be revoked", LIMIT, || {
+                let answer = client.request("DELETE", &format!("/v1/leases/{lease}"), &[], b"");
+                answer.is_ok_and(|answer| matches!(answer.status, 200 | 404))
+            });
         }
     }
 }
