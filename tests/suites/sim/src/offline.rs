@@ -11,6 +11,7 @@ use caucus_engine::memory::MemoryEngine;
 use caucus_engine::{Direction, Engine, Reader as _, Space, WriteBatch};
 use caucus_history::history::{HistoryStep, Operation, Outcome};
 use caucus_recover::{OfflineRecovery, RecoverError, RecoveryOptions, RecoveryReport, Survivor};
+use caucus_ring::{ClusterMap, GroupId};
 
 use crate::faults::SimFaultKind;
 use crate::wire::HostId;
@@ -35,6 +36,8 @@ pub(crate) struct OfflineRecoveries {
     /// The copy of a disk from an earlier recovery, with its host and time.
     earlier: Option<(HostId, u64, Survivor)>,
     states: Vec<RecoveredState>,
+    /// Each cluster map, with the time in ms at which a router first had it.
+    maps: Vec<(u64, Arc<ClusterMap>)>,
 }
 
 impl OfflineRecoveries {
@@ -44,13 +47,18 @@ impl OfflineRecoveries {
             next: 0,
             earlier: None,
             states: Vec::new(),
+            maps: Vec::new(),
         }
     }
 
     /// Runs a recovery if one is due. The disk of a running host is what a flush and a kill would leave. The disk of a
     /// crashed host also needs a replay of its logs.
     pub(crate) fn act(&mut self, world: &mut SimWorld) {
-        if !world.plan.kinds.contains(&SimFaultKind::OfflineRecover) || world.now < self.next {
+        if !world.plan.kinds.contains(&SimFaultKind::OfflineRecover) {
+            return;
+        }
+        self.record_map(world);
+        if world.now < self.next {
             return;
         }
         self.next = world.now + self.random.u64(1..INTERVAL_MAX);
@@ -90,6 +98,21 @@ impl OfflineRecoveries {
         *world.faults.entry(outcome).or_default() += 1;
     }
 
+    fn record_map(&mut self, world: &SimWorld) {
+        let known = self.maps.last().map(|(_, map)| map.epoch());
+        let maps = world.hosts.iter().filter_map(|it| it.alive()?.router.map());
+        let newer = maps.filter(|map| map.has_owners() && Some(map.epoch()) > known);
+        let newest = newer.max_by_key(|map| map.epoch());
+        self.maps.extend(newest.map(|map| (world.now, map)));
+    }
+
+    /// Returns the group that owned a key when a write ended.
+    fn owner(&self, key: &str, write: &Operation) -> Option<GroupId> {
+        let mut maps = self.maps.iter().rev();
+        let (_, map) = maps.find(|(time, _)| time * 1_000_000 <= write.ended)?;
+        Some(map.locate(key.as_bytes()).1)
+    }
+
     /// Compares all recovered states with the history.
     pub(crate) fn check(&self, world: &mut SimWorld) {
         if !world.plan.kinds.contains(&SimFaultKind::OfflineRecover) {
@@ -111,7 +134,7 @@ impl OfflineRecoveries {
         for state in &self.states {
             let mut found = acknowledged
                 .clone()
-                .filter_map(|write| state.violation(write, &deleted));
+                .filter_map(|write| state.violation(write, &deleted, |key| self.owner(key, write)));
             if let Some(why) = found.next().or_else(|| state.later_key()) {
                 let (time, report) = (state.time, &state.report);
                 return world.fail(format!("offline recovery at {time} ms: {why}: {report:?}"));
@@ -122,7 +145,12 @@ impl OfflineRecoveries {
 
 impl RecoveredState {
     /// Checks one acknowledged write. `deleted` has the keys that any client tried to delete.
-    fn violation(&self, write: &Operation, deleted: &BTreeSet<&str>) -> Option<String> {
+    fn violation(
+        &self,
+        write: &Operation,
+        deleted: &BTreeSet<&str>,
+        owner: impl Fn(&str) -> Option<GroupId>,
+    ) -> Option<String> {
         let (report, revision) = (&self.report, write.rev);
         let has_all_vnodes = report.missing_groups.iter().all(|lost| lost.vnodes == 0);
         let mut keys = write
@@ -130,8 +158,15 @@ impl RecoveredState {
             .iter()
             .filter(|step| step.writes())
             .map(HistoryStep::key);
+        // The report declares the loss of a missing group's changes. The replica of an earlier owner can still have the key.
+        let is_declared = |key: &str| {
+            let is_missing = |id: GroupId| report.groups.iter().all(|one| one.group != id.0);
+            !has_all_vnodes
+                && revision > report.complete_through
+                && owner(key).is_some_and(is_missing)
+        };
         let missing = keys.clone().find(|key| match self.keys.get(*key) {
-            Some(recovered) => *recovered < revision,
+            Some(recovered) => *recovered < revision && !is_declared(key),
             None => has_all_vnodes && !deleted.contains(key),
         })?;
         if let Some(present) = keys.find(|key| self.keys.get(*key) == Some(&revision)) {
