@@ -30,8 +30,6 @@ pub struct Topology {
 #[derive(Debug, Default)]
 pub(crate) struct Paths {
     pub(crate) topology: Mutex<Arc<Topology>>,
-    /// The index of the relay with which the next round of probes starts.
-    pub(crate) next_relay: AtomicUsize,
     pub(crate) inbound: Overdue,
     pub(crate) unreachable_since: Mutex<Option<Instant>>,
 }
@@ -47,6 +45,8 @@ pub(crate) struct PeerPath {
     pub(crate) connection: Overdue,
     links: Mutex<Vec<(Weak<Link>, Via)>>,
     pub(crate) is_probing: AtomicBool,
+    /// The index of the relay with which the next round of probes starts.
+    pub(crate) next_relay: AtomicUsize,
 }
 
 impl PeerPath {

@@ -13,7 +13,7 @@
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use caucus_sync::atomic::Ordering;
+use caucus_sync::atomic::{AtomicUsize, Ordering};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, MissedTickBehavior, sleep};
@@ -107,7 +107,7 @@ impl Peers {
     async fn update_path(self: Arc<Self>, peer: Arc<Peer>) {
         let (path, addr) = (&peer.path, peer.addr());
         let current = path.via.borrow().clone();
-        let reached = self.find_path(addr, current.as_deref()).await;
+        let reached = self.find_path(&peer, current.as_deref()).await;
         if reached.is_some() {
             path.response.clear();
         }
@@ -130,13 +130,13 @@ impl Peers {
     }
 
     /// Returns `None` if no path reaches the peer.
-    async fn find_path(&self, addr: &str, current: Option<&str>) -> Option<Via> {
-        let dialer = &self.dialer;
+    async fn find_path(&self, peer: &Peer, current: Option<&str>) -> Option<Via> {
+        let (dialer, addr, next_relay) = (&self.dialer, peer.addr(), &peer.path.next_relay);
         if dialer.probe(None, addr, DIRECT_TIMEOUT).await == Probed::Reached {
             return Some(None);
         }
         let begun = Instant::now();
-        let (probed, relay) = self.probe_through_relays(addr, current).await;
+        let (probed, relay) = self.probe_through_relays(addr, current, next_relay).await;
         let relay = relay.filter(|_| probed == Probed::Reached)?;
         // A distant peer needs more time, but not more than through a relay.
         let limit = begun.elapsed().clamp(DIRECT_TIMEOUT, RELAYED_TIMEOUT);
@@ -144,11 +144,16 @@ impl Peers {
     }
 
     /// Probes `addr` through a few relays, and returns the best result. The `current` relay gets a head start.
-    async fn probe_through_relays(&self, addr: &str, current: Option<&str>) -> (Probed, Via) {
+    async fn probe_through_relays(
+        &self,
+        addr: &str,
+        current: Option<&str>,
+        next_relay: &AtomicUsize,
+    ) -> (Probed, Via) {
         let topology = self.topology();
         let others = topology.relays.iter().map(String::as_str);
         let mut others = Vec::from_iter(others.filter(|it| *it != addr && Some(*it) != current));
-        let first = self.paths.next_relay.fetch_add(1, Ordering::Relaxed);
+        let first = next_relay.fetch_add(RELAYS_PER_ROUND, Ordering::Relaxed);
         let first = first.checked_rem(others.len()).unwrap_or(0);
         others.rotate_left(first);
         let head_start = current.map_or(Duration::ZERO, |_| RELAYED_TIMEOUT / 4);
@@ -176,7 +181,7 @@ impl Peers {
 
     /// Probes this node's own port while no other node uses it. A follower receives heartbeats, and sends no probes.
     async fn monitor_port(&self) {
-        let mut heard_at = Instant::now();
+        let (mut heard_at, next_relay) = (Instant::now(), AtomicUsize::new(0));
         loop {
             self.paths.inbound.expect();
             sleep(TICK).await;
@@ -188,7 +193,7 @@ impl Peers {
             if heard_at.elapsed() < INBOUND_SILENCE {
                 continue;
             }
-            match self.probe_through_relays(&own, None).await.0 {
+            match self.probe_through_relays(&own, None, &next_relay).await.0 {
                 Probed::NoTarget if self.paths.inbound.tick() > 0 => {
                     *self.unreachable() = Some(heard_at)
                 }

@@ -39,7 +39,11 @@ impl Net for Interface {
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
         let (network, from) = (self.0.clone(), self.1);
         Box::pin(async move {
-            let call = (from, NAMES.into_iter().find(|it| *it == addr).unwrap());
+            // Any other address drops all packets.
+            let Some(to) = NAMES.into_iter().find(|it| *it == addr) else {
+                return std::future::pending().await;
+            };
+            let call = (from, to);
             network.attempts().push(call);
             let mut cuts = network.cuts.subscribe();
             drop(cuts.wait_for(|cuts| !cuts.contains(&call)).await);
@@ -158,6 +162,21 @@ async fn calls_go_around_a_cut_link_until_it_heals() {
         assert!(a.relayed().is_empty());
         network.cuts.send_replace([("c", "b")].into());
         assert!(reaches_within(&a, "b", 1).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_rounds_of_probes_find_the_only_working_relay_among_six() {
+    for position in 0..6 {
+        let (network, [a, ..]) = start();
+        let mut relays = Vec::from_iter((0..5).map(|number| format!("silent-{number}")));
+        relays.insert(position, "c".to_owned());
+        a.set_topology(Topology {
+            relays,
+            ..topology("a")
+        });
+        network.cuts.send_replace([("a", "b")].into());
+        assert!(reaches_within(&a, "b", 5).await, "{position}");
     }
 }
 
