@@ -19,6 +19,7 @@ def beside_etcd(comparison: Comparison) -> Iterator[Contender]:
             yield Contender(system, "etcd-json", "etcd-json", ["put", "get"])
         elif system.name == "caucus":
             yield Contender(system, "caucus", "caucus", ["put", "get", "batch", "lock", "publish"])
+            yield Contender(system, "caucus-rust", "rust-client", ["put", "get"])
     if options.untuned:
         return
     if "etcd" in found:

@@ -9,6 +9,7 @@ from lib.pyharness.report import markdown
 
 # Each column's title, and the label of its results.
 COLUMNS = {"etcd": "etcd-grpc", "Caucus": "caucus-grpc", "Caucus, one group": "one-group-grpc",
+           "Caucus, Rust client": "caucus-rust",
            "warm ZooKeeper": "zookeeper", "Caucus, ZooKeeper protocol": "caucus-zookeeper"}
 
 
@@ -93,7 +94,8 @@ def results_section(run: dict[str, Any], results: Results) -> str:
 | ZooKeeper's warm-up | {run["jit_warmup_s"]:g} s of its first workload, and {run["jit_warmup_s"] / 4:g} s of each other one |
 | clients | {run["clients"]} closed loops over {run["keys"]} keys with values of {run["value_bytes"]} bytes by default |
 | connections | one per client for HTTP and ZooKeeper; {run["grpc_connections"]} shared by all clients for gRPC |
-| idempotency keys | one per HTTP write, except for batches; none in the other protocols |
+| Rust client | three instances of the library, which all clients share |
+| idempotency keys | one per write over HTTP or through the Rust client, except for batches; none in the other protocols |
 | time | {run["duration_s"]} s measured after {run["warmup_s"]} s of warm-up; the median of {run["rounds"]} round(s) |
 | measured only once | leases, memory, groups and profiles |
 | reads | linearizable in etcd and Caucus; served from the connected server's local state in ZooKeeper |"""

@@ -43,10 +43,11 @@ RATES = [
 
 
 def protocol_rows(rate: Lookup, p99: Lookup) -> list[Row]:
-    """Compares both systems over gRPC with the same client and messages, and adds the Caucus HTTP API."""
+    """Compares both systems over gRPC with the same client and messages, and adds the HTTP API and the Rust client."""
     table = []
     for ours, words, workloads in (("caucus-grpc", "gRPC", ("put", "get", "txn", "txn2", "list", "lock")),
-                                   ("caucus", "HTTP", ("put", "get", "lock"))):
+                                   ("caucus", "HTTP", ("put", "get", "lock")),
+                                   ("caucus-rust", "Rust client", ("put", "get"))):
         for workload, bound, what in RATES:
             if workload not in workloads:
                 continue
