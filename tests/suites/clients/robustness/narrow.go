@@ -61,18 +61,29 @@ func narrow(reports []report.ClientReport, causes []*porcupine.Operation) {
 	}
 }
 
-// dropFailedRevocations removes the failed lease revocations that cause no rank. The model would keep a state with and one
-// without each such lease to the end, which multiplies the cost of the search.
+// dropRedundantFailures removes the failed requests that no linearization needs, because each one multiplies the cost of
+// the search. Those are the lease revocations that cause no rank, and a client's repetitions of a failed compaction, whose
+// first attempt can take effect at any later time.
 //
 // The removal cannot hide a violation, because a failed request may have had no effect.
-func dropFailedRevocations(reports []report.ClientReport, causes []*porcupine.Operation) {
+func dropRedundantFailures(reports []report.ClientReport, causes []*porcupine.Operation) {
 	for i, client := range reports {
 		var kept []porcupine.Operation
+		failedCompactions := map[int64]bool{}
 		for j := range client.KeyValue {
 			op := &client.KeyValue[j]
-			if requestOf(op).Type != model.LeaseRevoke || responseOf(op).Error == "" || slices.Contains(causes, op) {
-				kept = append(kept, *op)
+			if request := requestOf(op); responseOf(op).Error != "" {
+				if request.Type == model.LeaseRevoke && !slices.Contains(causes, op) {
+					continue
+				}
+				if request.Type == model.Compact {
+					if failedCompactions[request.Compact.Revision] {
+						continue
+					}
+					failedCompactions[request.Compact.Revision] = true
+				}
 			}
+			kept = append(kept, *op)
 		}
 		reports[i].KeyValue = kept
 	}

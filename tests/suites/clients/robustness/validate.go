@@ -48,7 +48,7 @@ func validateRanks(logger *zap.Logger, dir string, config validate.Config, repor
 		return err
 	}
 	narrow(reports, causes)
-	dropFailedRevocations(reports, causes)
+	dropRedundantFailures(reports, causes)
 	result := validate.ValidateAndReturnVisualize(logger, config, reports, persisted, linearizationTimeout)
 	if err = result.Error(); err == nil {
 		// A validator that did not run reports no error.
