@@ -81,6 +81,7 @@ impl WatchServer {
             let published = &self.replica.published;
             let needs_values = |session: &WatcherSession| !session.watches_only_the_registry();
             published.set_watched(self.sessions.values().any(needs_values));
+            published.expect_watchers(leadership.borrow().here || !self.sessions.is_empty());
             let next = self.next_answer();
             tokio::select! {
                 job = queue.recv() => match job {

@@ -12,8 +12,8 @@
 //! may report it, even a deposed leader. The leader can advance the position further with a confirmation round
 //! (`watch/resolve.rs`).
 //!
-//! Only watchers need the large values of a change. A replica without watchers, such as a follower, neither reads nor
-//! copies them. A watcher that arrives later and wants such a change finds it through the change index.
+//! Only watchers need the large values of a change, so a replica without watchers neither reads nor copies them. A
+//! follower also keeps no ring. A watcher that arrives later and wants such a change finds it through the change index.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -76,6 +76,8 @@ pub(crate) struct Feed {
     lost: Option<u64>,
     /// The revision at or below which no change follows.
     position: u64,
+    /// Whether released changes are dropped, because no watcher is expected.
+    pub(crate) skips_ring: bool,
 }
 
 /// The result of a query for the changes after a revision.
@@ -106,6 +108,7 @@ impl Feed {
             from: position,
             position,
             lost: Some(highest).filter(|highest| *highest > position),
+            skips_ring: self.skips_ring,
             ..Feed::default()
         };
     }
@@ -163,25 +166,22 @@ impl Feed {
             return;
         }
         self.position = to;
+        let is_complete = self.lost.is_none() && !self.skips_ring;
         let released = self.held.extract_if(.., |change| change.revision <= to);
-        let mut released: Vec<Arc<FeedChange>> = released.map(Arc::new).collect();
-        self.held_bytes -= released.iter().map(|change| change.size()).sum::<usize>();
+        let released = released.inspect(|change| self.held_bytes -= change.size());
+        let mut kept = Vec::from_iter(released.filter(|_| is_complete).map(Arc::new));
         self.held.shrink_to(HELD_CAPACITY.max(4 * self.held.len()));
-        match self.lost {
-            None => {
-                // The changes are usually sorted already.
-                released.sort_by_key(|change| change.revision);
-                for change in released {
-                    self.ring_bytes += change.size();
-                    self.ring.push_back(change);
-                }
-                self.trim();
+        if is_complete {
+            // The changes are usually sorted already.
+            kept.sort_by_key(|change| change.revision);
+            for change in kept {
+                self.ring_bytes += change.size();
+                self.ring.push_back(change);
             }
-            Some(lost) if lost <= to => {
-                self.lost = None;
-                self.from = to;
-            }
-            Some(_) => {}
+            self.trim();
+        } else {
+            (self.ring, self.ring_bytes, self.from) = (VecDeque::new(), 0, to);
+            self.lost = self.lost.filter(|lost| *lost > to);
         }
     }
 
@@ -278,6 +278,21 @@ mod tests {
         assert_eq!(since(&feed, 4), None);
         assert_eq!(since(&feed, 5), Some((vec![6, 6, 7, 7, 8, 8], 8)));
         assert!(feed.ring_bytes <= RING_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_follower_leaves_released_changes_to_the_index_and_keeps_held_ones() {
+        let mut feed = Feed::default();
+        push(&mut feed, &[1], 1);
+        feed.skips_ring = true;
+        push(&mut feed, &[2, 5], 2);
+        assert_eq!((feed.ring.capacity(), feed.ring_bytes), (0, 0));
+        assert!(feed.is_holding());
+        feed.skips_ring = false;
+        push(&mut feed, &[4], 5);
+        assert_eq!(since(&feed, 1), None);
+        assert_eq!(since(&feed, 2), Some((vec![4, 5], 5)));
+        assert_eq!(feed.held_bytes, 0);
     }
 
     #[test]

@@ -27,6 +27,7 @@ pub struct PublishedState {
     replaced: watch::Sender<()>,
     unlocked: watch::Sender<()>,
     is_watched: AtomicBool,
+    expects_watchers: AtomicBool,
     prepared: PreparedTxns,
     leases: LeaseTable,
     pub(crate) requests: IdempotencyIndex,
@@ -49,6 +50,7 @@ impl PublishedState {
             replaced: watch::Sender::new(()),
             unlocked: watch::Sender::new(()),
             is_watched: AtomicBool::new(true),
+            expects_watchers: AtomicBool::new(true),
             prepared: PreparedTxns::default(),
             leases: LeaseTable::default(),
             requests: IdempotencyIndex::default(),
@@ -72,6 +74,7 @@ impl PublishedState {
     /// Updates the feed and replaces the view in one step. The feed determines the view's resolved revision.
     pub(crate) fn publish(&self, update: impl FnOnce(&mut Feed, &ReplicaView) -> ReplicaView) {
         let mut state = self.lock_feed();
+        state.feed.skips_ring = !self.expects_watchers.load(Ordering::Relaxed);
         let old = self.view();
         let mut view = update(&mut state.feed, &old);
         view.resolved = state.feed.position();
@@ -179,6 +182,11 @@ impl PublishedState {
     /// Declares whether the feed has watchers. The setting affects only the cost of writes and watches.
     pub fn set_watched(&self, is_watched: bool) {
         self.is_watched.store(is_watched, Ordering::Relaxed);
+    }
+
+    /// Declares whether the feed should keep recent changes in memory. This setting also affects only costs.
+    pub fn expect_watchers(&self, are_expected: bool) {
+        self.expects_watchers.store(are_expected, Ordering::Relaxed);
     }
 
     /// Whether new changes should include their separately stored values.
