@@ -2,9 +2,9 @@
 # build-shipped.sh [--quick]: builds the release binary and prints its path.
 #
 # The build uses profile-guided optimization (PGO): it runs the workloads of train.sh on an instrumented binary,
-# then rebuilds with the recorded profile. `--quick` builds once, without PGO.
+# then rebuilds the Rust code and RocksDB with the recorded profiles. `--quick` builds once, without PGO.
 set -euo pipefail
-caucus_profile=release
+caucus_profile=shipped
 . "$(dirname "${BASH_SOURCE[0]}")/setup.sh"
 
 # The package keeps the line tables of the workspace's crates in a separate file.
@@ -22,6 +22,7 @@ build() {
 }
 
 if [ "${1:-}" = --quick ]; then
+    caucus_use_rocksdb release
     cargo build "${options[@]}" >&2
     echo "$CARGO_TARGET_DIR/release/caucus"
     exit
@@ -35,20 +36,24 @@ say "1 of 3: building an instrumented binary"
 counting=$(realpath -m "$CARGO_TARGET_DIR")/counting
 # The profile directory is compiled into the binary.
 counts=$counting/counts
-build "-Cprofile-generate=$counts" --target-dir "$counting"
+(
+    caucus_use_rocksdb instrumented "$counting"
+    build "-Cprofile-generate=$counts" --target-dir "$counting"
+)
 program=$counting/$host/release/caucus
 
-# The profile is reused until the binary or the training changes.
-profile=$counting/$(cat "$program" deploy/local/lib/train.sh | sha256sum | cut -c1-16).profdata
-if [ ! -e "$profile" ]; then
-    say "2 of 3: recording a profile under load"
-    rm -f "$counting"/*.profdata
+# The profiles are reused until the binary or the training changes. Their directory appears atomically.
+profiles=$counting/profiles-$(cat "$program" deploy/local/lib/train.sh | sha256sum | cut -c1-16)
+if [ ! -e "$profiles" ]; then
+    say "2 of 3: recording the profiles under load"
+    rm -rf "$counting"/profiles-*
     deploy/local/lib/train.sh "$program" "$counting"
-    "$merge" merge --output "$profile.part" "$counts"
-    mv "$profile.part" "$profile"
-    rm -rf "$counts"
+    "$merge" merge --output "$counts/rust.profdata" "$counts"/*.profraw
+    rm "$counts"/*.profraw
+    mv "$counts" "$profiles"
 fi
 
 say "3 of 3: building the optimized binary"
-build "-Cprofile-use=$profile"
+caucus_use_rocksdb guided "$profiles"
+build "-Cprofile-use=$profiles/rust.profdata"
 echo "$CARGO_TARGET_DIR/$host/release/caucus"

@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
-# rocksdb.sh [dev | release]: compiles the RocksDB library once per machine, and prints its directory. `release` selects the fully
-# optimized library of the production build.
+# rocksdb.sh [dev | release | instrumented DIR | guided DIR]: compiles the RocksDB library once per machine, and prints its
+# directory. `release` selects the fully optimized library of the production build. The other two are the stages of its
+# profile-guided optimization: `instrumented` records a profile in DIR/counts, and `guided` uses the profile in DIR itself.
 #
 # librocksdb-sys compiles 343 C++ files separately, and spends most of an hour parsing the same headers. This unity build
 # compiles 45 files at a time and takes minutes. It uses the sources and flags of the crate's `build.rs`, except as
 # noted below. The crate finds the result through ROCKSDB_LIB_DIR.
 #
-# The library is cached outside the checkout, in a directory named after its inputs. The directory appears atomically, and
-# an interrupted build resumes.
+# The library is cached in DIR or outside the checkout, in a directory named after its inputs. The directory appears
+# atomically, and an interrupted build resumes.
 set -euo pipefail
+variant=${1:-dev}
 
 # The crate version from which the flags were taken.
 known=0.19.0+11.8.1
@@ -29,11 +31,19 @@ cold_files=(
     'table/(adaptive/|cuckoo/|plain/|external_table|sst_file_|block_based/multi_scan)'
     'util/(auto_tune_compressor|io_dispatcher|simple_mixed_compressor)'
 )
+# Each key passes through these files when it is inserted, flushed or compacted. They form one part, because GCC replaces a
+# frequent virtual call with inline code only if the target is in the same part.
+hot_files=(
+    'db/(builder|dbformat|memtable|output_validator|table_properties_collector|write_batch)\\.cc'
+    'db/compaction/compaction_(iterator|job|outputs)' 'memory/(concurrent_)?arena' memtable/skiplistrep
+    'table/(compaction_)?merging_iterator' 'util/(coding|comparator)\\.cc'
+    'table/block_based/(block|block_based_table_builder|block_builder|filter_policy|flush_block_policy|full_filter_block)\\.cc'
+)
 # -O2 matches RocksDB's makefile; the crate's -O3 takes a sixth longer to compile.
 level=-O2
 unused_files=(util/build_version.cc)
-if [ "${1:-}" != release ]; then
-    level=-O1
+if [ "$variant" = dev ]; then
+    level=-O1 hot_files=()
     # These files run once per file, flush or compaction rather than once per key, or only forward calls.
     cold_files+=(
         'db/(c\\.cc|convenience|db_filesnapshot|error_handler|event_helpers|internal_stats|log_reader|wal_|wide/)'
@@ -96,8 +106,18 @@ flags+=(
     -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
 )
 built_by=$("${compiler[@]}" -dumpfullversion)
-name=rocksdb-$version-$target-$(printf '%s\n' "$built_by" "${flags[@]}" "${cold_files[@]}" "${unused_files[@]}" | sha256sum | cut -c1-12)
-cache=${XDG_CACHE_HOME:-$HOME/.cache}/caucus
+cache=${2:-${XDG_CACHE_HOME:-$HOME/.cache}/caucus}
+profile_flags=() runtime=()
+case $variant in
+instrumented)
+    profile_flags=("-fprofile-generate=$cache/counts")
+    runtime=("$("${compiler[@]}" -print-file-name=libgcov.a)")
+    ;;
+# Threads update the counters without synchronization. Code that the training did not run is optimized as usual.
+guided) profile_flags=("-fprofile-use=$cache" -fprofile-correction -fprofile-partial-training) ;;
+esac
+inputs=("$built_by" "${flags[@]}" "${profile_flags[@]}" "${hot_files[@]}" "${cold_files[@]}" "${unused_files[@]}")
+name=rocksdb-$version-$target-$(printf '%s\n' "${inputs[@]}" | sha256sum | cut -c1-12)
 if [ -e "$cache/$name/librocksdb.a" ]; then
     echo "$cache/$name"
     exit
@@ -105,6 +125,7 @@ fi
 
 parts=$cache/$name.parts
 mkdir -p "$parts"
+parts=$(realpath "$parts")
 # A concurrent build waits here, and then finds the finished library.
 exec 9>"$parts/lock"
 flock 9
@@ -113,11 +134,12 @@ if [ -e "$cache/$name/librocksdb.a" ]; then
     exit
 fi
 
-any_of() { (IFS='|' && echo "^($*)"); }
-awk -v n=$files_a_part -v dir="$parts" -v cold="$(any_of "${cold_files[@]}")" -v unused="$(any_of "${unused_files[@]}")" '
+any_of() { (IFS='|' && echo "^(${*:-$})"); }
+awk -v n=$files_a_part -v dir="$parts" -v hot="$(any_of "${hot_files[@]}")" -v cold="$(any_of "${cold_files[@]}")" \
+    -v unused="$(any_of "${unused_files[@]}")" '
     { sub(/[ \t\r]+$/, "") }
     $0 == "" || $0 ~ unused { next }
-    { kind = ($0 ~ cold) ? "unoptimized" : "optimized"; part = int(count[kind] / n); count[kind]++ }
+    { kind = ($0 ~ cold) ? "unoptimized" : ($0 ~ hot) ? "hot" : "optimized"; part = int(count[kind] / n); count[kind]++ }
     { printf "#include \"%s\"\n", $0 > sprintf("%s/%s-%02d.cc", dir, kind, part) }
 ' "$crate/rocksdb_lib_sources.txt"
 printf '#include "%s"\n' "$crate/build_version.cc" >"$parts/version.cc"
@@ -127,12 +149,15 @@ jobs=$(nproc)
 fit=$(awk '/^MemAvailable/ { print int($2 / 2500000) }' /proc/meminfo)
 [ "$fit" -ge "$jobs" ] || jobs=$((fit > 1 ? fit : 1))
 
+# A profile identifies its functions by the names of the source and the output, which are therefore relative.
 compile() {
-    local override=()
-    [[ $1 != */unoptimized-* ]] || override=(-O0)
-    "${compiler[@]}" "${flags[@]}" "${override[@]}" -I"$crate/rocksdb/include" -I"$crate/rocksdb" \
+    local options=("${profile_flags[@]}")
+    [ "${#options[@]}" -eq 0 ] || options+=("-fprofile-prefix-path=$parts")
+    [[ $1 == @(hot|optimized)-* ]] || options=(-O0)
+    cd "$parts"
+    "${compiler[@]}" "${flags[@]}" "${options[@]}" -I"$crate/rocksdb/include" -I"$crate/rocksdb" \
         -I"$crate/rocksdb/third-party/gtest-1.8.1/fused-src" -I"$lz4/liblz4/lib" -I"$crate" \
-        -c "$1" -o "$2.part" && mv "$2.part" "$2.o"
+        -c "$1.cc" -o "$1.part" && mv "$1.part" "$1.o"
 }
 
 total=$(find "$parts" -name '*.cc' | wc -l)
@@ -157,7 +182,7 @@ for part in "$parts"/*.cc; do
         running=$((running - 1))
         progress
     fi
-    compile "$part" "${part%.cc}" 9>&- &
+    compile "$(basename "$part" .cc)" 9>&- &
     running=$((running + 1))
 done
 while [ "$running" -gt 0 ]; do
@@ -175,7 +200,7 @@ linker=("${compiler[@]}" -r -nostdlib)
 for lld in "$(rustc --print sysroot)"/lib/rustlib/*/bin/rust-lld; do
     [ ! -x "$lld" ] || linker=("$lld" -flavor gnu -r)
 done
-"${linker[@]}" "$parts"/*.o -o "$whole/rocksdb.o"
+"${linker[@]}" "$parts"/*.o "${runtime[@]}" -o "$whole/rocksdb.o"
 ar crs "$whole/librocksdb.a" "$whole/rocksdb.o"
 rm "$whole/rocksdb.o"
 mv -T "$whole" "$cache/$name"

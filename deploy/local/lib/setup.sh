@@ -1,5 +1,6 @@
 # Sourced by the build and test scripts. Installs the minimal build prerequisites on Debian, and changes to the repository root.
 # The script exports the settings of the development build, or those of the production build after `caucus_profile=release`.
+# `caucus_profile=shipped` also leaves the choice of the RocksDB library to the caller.
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
@@ -82,16 +83,19 @@ if [ "${caucus_profile:=dev}" = dev ]; then
     export RUSTC_WORKSPACE_WRAPPER=$PWD/deploy/local/lib/rustc-wrapper.sh
 fi
 
-# The RocksDB library of rocksdb.sh saves most of an hour.
-if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
-    if caucus_rocksdb=$(deploy/local/lib/rocksdb.sh "$caucus_profile"); then
-        export ROCKSDB_LIB_DIR=$caucus_rocksdb ROCKSDB_STATIC=1
+# caucus_use_rocksdb VARIANT [DIR]: selects a library of rocksdb.sh, which saves most of an hour, unless one is selected already.
+caucus_use_rocksdb() {
+    local library
+    [ -z "${ROCKSDB_LIB_DIR:-}" ] || return 0
+    if library=$(deploy/local/lib/rocksdb.sh "$@"); then
+        export ROCKSDB_LIB_DIR=$library ROCKSDB_STATIC=1
     else
         echo "warning: falling back to the RocksDB build of librocksdb-sys, which takes most of an hour on two cores" >&2
         # Hardware CRC32C, as in rocksdb.sh.
         export CXXFLAGS_x86_64_unknown_linux_gnu='-msse4.2 -mpclmul'
     fi
-fi
+}
+[ "$caucus_profile" = shipped ] || caucus_use_rocksdb "$caucus_profile"
 
 # Cargo's configuration may select another target directory. The scripts rely on this variable.
 if [ -z "${CARGO_TARGET_DIR:-}" ]; then

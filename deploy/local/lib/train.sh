@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # train.sh BINARY DIR [OPTION]...: runs the training workloads on an instrumented binary, and leaves one raw profile per process
-# in DIR/counts. Further options go to `tests/bench/run compare`.
+# in DIR/counts, beside RocksDB's combined profile. Further options go to `tests/bench/run compare`.
 set -euo pipefail
 binary=$(realpath "$1") directory=$(realpath -m "$2")
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
