@@ -54,6 +54,7 @@ if [ ! -e "$profiles" ]; then
 fi
 
 say "3 of 3: building the optimized binary"
+[[ ${ROCKSDB_LIB_DIR:-} || -s $profiles/hot-00.gcda ]] || say "warning: RocksDB has recorded no profile, so the binary is slower"
 caucus_use_rocksdb guided "$profiles"
 build "-Cprofile-use=$profiles/rust.profdata"
 echo "$CARGO_TARGET_DIR/$host/release/caucus"
