@@ -14,6 +14,7 @@ use caucus_frontend::Frontend;
 use caucus_frontend::http::HttpOptions;
 use caucus_router::{Op, OpAnswer, Router, RouterOptions};
 use support::FrontendServer;
+use support::client::ReceivedResponse;
 use tokio::io::{AsyncReadExt, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -199,37 +200,44 @@ async fn invalid_writes_of_recipes_are_not_applied() {
     assert!(problem.get("outcome").is_none(), "reads have no outcome");
 }
 
-#[tokio::test]
-async fn unanswered_requests_fail_at_the_deadline() {
+/// Sends a request with a short timeout to groups that fail every attempt. On a busy machine, the timeout can pass before
+/// the first attempt, and the request is then repeated.
+async fn until_deadline(method: &str, failure: Option<Failure>) -> ReceivedResponse {
+    const FAILURES: usize = 1000;
     let server = FrontendServer::open().await;
     let mut client = server.client().await;
-    server.groups.fail([None]);
-    let answer = client.put("/v1/kv/k?timeout=0.05", "v").await;
+    server.groups.fail(vec![failure; FAILURES]);
+    let (path, headers, body) = match method {
+        "GET" => ("/v1/kv/k", &["caucus-timeout: 0.05"][..], ""),
+        _ => ("/v1/kv/k?timeout=0.05", &[][..], "v"),
+    };
+    for _ in 0..100 {
+        let answer = client.send(method, path, headers, body).await;
+        if server.groups.pending_failures() < FAILURES {
+            return answer;
+        }
+    }
+    panic!("no {method} request reached a group");
+}
+
+#[tokio::test]
+async fn unanswered_requests_fail_at_the_deadline() {
+    let answer = until_deadline("PUT", None).await;
     let problem = answer.is_problem(504, "deadline");
     assert_eq!(problem["outcome"], "unknown");
     assert_eq!(problem["retryable"], true);
 
-    server.groups.fail([None]);
-    let header = &["caucus-timeout: 0.05"];
-    let answer = client.send("GET", "/v1/kv/k", header, "").await;
+    let answer = until_deadline("GET", None).await;
     answer.is_problem(504, "deadline");
 
-    server
-        .groups
-        .fail(vec![Some(Failure::Busy("a queue".to_owned())); 1000]);
-    let answer = client.put("/v1/kv/k?timeout=0.05", "v").await;
+    let answer = until_deadline("PUT", Some(Failure::Busy("a queue".to_owned()))).await;
     assert_eq!(answer.is_problem(503, "busy")["outcome"], "not_applied");
     assert_eq!(answer.header("retry-after"), Some("1"));
 }
 
 #[tokio::test]
 async fn a_group_without_a_leader_is_unavailable() {
-    let server = FrontendServer::open().await;
-    let mut client = server.client().await;
-    server
-        .groups
-        .fail(vec![Some(Failure::NotLeader { leader: None }); 1000]);
-    let answer = client.put("/v1/kv/k?timeout=0.05", "v").await;
+    let answer = until_deadline("PUT", Some(Failure::NotLeader { leader: None })).await;
     let problem = answer.is_problem(503, "unavailable");
     assert_eq!(problem["outcome"], "not_applied");
     assert_eq!(answer.header("retry-after"), Some("1"));
