@@ -64,6 +64,10 @@ const CACHE_PART_BITS_MAX: u32 = 6;
 /// RocksDB starts a new manifest at this size, or at six times the initial size of the current one if that is larger.
 const MANIFEST_BYTES: usize = MIB;
 
+/// The largest write call of a flush or a compaction. A larger call needs contiguous free pages for the page cache. In a
+/// virtual machine, the host has often reclaimed those, and their faults take more CPU time than the write itself.
+const FILE_WRITE_BYTES_MAX: i64 = 64 << 10;
+
 /// The smallest record in a blob file. Records with an inline value, which is below 1 KiB, stay in the tables.
 const BLOB_BYTES_MIN: u64 = 1280;
 
@@ -115,6 +119,8 @@ impl Options {
             // RocksDB would reserve a memtable's size for each WAL file, 4 MiB for the manifest and a table's size for each
             // output. On ext4, even a failed reservation keeps the blocks that it has obtained.
             "allow_fallocate=false",
+            // This is the default, which the rate limiter would replace with its own rate.
+            "delayed_write_rate=16M",
         ];
         let options = rocksdb::Options::default().get_options_from_string(settings.join(";"));
         options.expect("RocksDB supports these options")
@@ -138,6 +144,9 @@ impl Options {
         db.set_max_background_jobs(self.background_jobs);
         // SST files are synced incrementally, so that a flush does not delay a WAL fsync.
         db.set_bytes_per_sync(MIB as u64);
+        // The limiter admits one piece per microsecond, so it only divides the writes. A smaller file buffer would also
+        // apply to the WAL, which must be written by the sync thread.
+        db.set_ratelimiter(FILE_WRITE_BYTES_MAX * 1_000_000, 1, 10);
         db.set_stats_dump_period_sec(0);
         db.set_stats_persist_period_sec(0);
         db.set_skip_stats_update_on_db_open(true);
@@ -264,6 +273,40 @@ mod tests {
     fn the_log_is_compacted_less_often_on_a_large_disk() {
         assert_eq!(flushes_until_log_compaction(4 * MIB as u64), 2);
         assert_eq!(flushes_until_log_compaction(1 << 40), 12);
+    }
+
+    /// Returns the bytes and the number of this thread's write calls.
+    fn thread_writes() -> [i64; 2] {
+        let text = fs::read_to_string("/proc/thread-self/io").expect("I/O accounting");
+        ["wchar: ", "syscw: "].map(|name| {
+            let value = text.lines().find_map(|line| line.strip_prefix(name));
+            value.expect(name).parse().expect("a number")
+        })
+    }
+
+    #[test]
+    fn tables_are_written_in_small_pieces_and_stalls_keep_their_rate() {
+        let mut options = Options::default().database();
+        options.create_if_missing(true);
+        let directory = tempfile::tempdir().expect("directory");
+        let db = DB::open_cf(&options, directory.path(), ["default"]).expect("open");
+        let uncompressed = [("compression", "kNoCompression")];
+        db.set_options(&uncompressed).expect("a valid option");
+        db.put("key", vec![7; 4 * MIB]).expect("put");
+        db.flush().expect("flush");
+        let tables = db.live_files().expect("list");
+        let names = tables.iter().map(|table| table.name.as_str());
+        let family = db.cf_handle("default").expect("the default family");
+        let before = thread_writes();
+        super::super::native::compact_files((&db, family), names, 1, u64::MAX).expect("compact");
+        let after = thread_writes();
+        let (bytes, calls) = (after[0] - before[0], after[1] - before[1]);
+        assert!(bytes >= 4 * MIB as i64, "{bytes}");
+        assert!(bytes <= calls * FILE_WRITE_BYTES_MAX, "{calls} calls");
+
+        let files = fs::read_dir(directory.path()).expect("list").flatten();
+        let mut texts = files.filter_map(|file| fs::read_to_string(file.path()).ok());
+        assert!(texts.any(|text| text.contains("delayed_write_rate=16777216\n")));
     }
 
     /// Returns the end offset of batch `number` in a WAL file. Each fragment has a header with its length and type,
