@@ -12,14 +12,15 @@ WORKLOADS = [*targets.GRPC_WORKLOADS, "batch", "publish"]
 
 
 def beside_etcd(comparison: Comparison) -> Iterator[Contender]:
+    """The other protocols get separate clusters, so that the stores of the gRPC rows have received the same workloads."""
     options, directory, found = comparison.options, comparison.directory, comparison.programs
-    for system in comparison.grpc_systems("protocols"):
+    for system, other in zip(comparison.grpc_systems("protocols"), comparison.grpc_systems("http"), strict=True):
         yield Contender(system, f"{system.name}-grpc", "etcd-grpc", targets.GRPC_WORKLOADS)
         if system.name == "etcd":
-            yield Contender(system, "etcd-json", "etcd-json", ["put", "get"])
+            yield Contender(other, "etcd-json", "etcd-json", ["put", "get"])
         elif system.name == "caucus":
-            yield Contender(system, "caucus", "caucus", ["put", "get", "batch", "lock", "publish"])
-            yield Contender(system, "caucus-rust", "rust-client", ["put", "get"])
+            yield Contender(other, "caucus", "caucus", ["put", "get", "batch", "lock", "publish"])
+            yield Contender(other, "caucus-rust", "rust-client", ["put", "get"])
     if options.untuned:
         return
     if "etcd" in found:
