@@ -44,8 +44,10 @@ impl PointInTime {
         let second = time_ms / 1000;
         // Only these seconds have ended by the requested time.
         let has_ended = |mark: &TimeMark| mark.until_s < time_ms.saturating_add(1) / 1000;
-        let marked = all.iter().flat_map(marks).filter(has_ended);
-        let marked = marked.map(|mark| (mark.revision, mark.until_s));
+        let marked = all.iter().flat_map(|backup| {
+            let ended = marks(backup).filter(has_ended);
+            ended.map(move |mark| (mark.revision, complete_s(backup, mark)))
+        });
         let taken = all.iter().filter(|backup| backup.time_ms <= time_ms);
         let end = |backup: &Manifest| (backup.revision, backup.time_ms / 1000);
         // The time of a backup comes from its creator's clock, and the cluster's clock takes precedence.
@@ -76,6 +78,14 @@ impl PointInTime {
 
 fn marks(backup: &Manifest) -> impl Iterator<Item = TimeMark> {
     backup.times.iter().flat_map(|times| times.marks())
+}
+
+/// Returns the last second that a mark of a backup completes. After a backward step of the clock, the newest mark ends in a
+/// second that has not begun, and later revisions can still join it.
+fn complete_s(backup: &Manifest, mark: TimeMark) -> u64 {
+    let is_open =
+        mark.revision == backup.revision && mark.since_s.max(backup.time_ms / 1000) < mark.until_s;
+    mark.until_s - u64::from(is_open)
 }
 
 /// Returns the marks of all backups in revision order.

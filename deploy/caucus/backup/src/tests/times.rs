@@ -112,17 +112,22 @@ async fn contradictory_marks_name_the_candidates() {
     save(&place, &mut store, 6, || 1_800_000_100_000, true).await;
     let inventory = place.list().await.unwrap();
     let chain = inventory.chain(None, RestorePoint::Latest).unwrap();
-    let select = |later: &str| {
+    let select_at = |later: &str, time_ms| {
         let mut all = chain.links().to_vec();
         for (backup, text) in all.iter_mut().zip(["2,1800000001", later]) {
             backup.times = Some(text.to_owned().try_into().unwrap());
         }
-        PointInTime::select(&all, 1_800_000_030_999)
+        PointInTime::select(&all, time_ms)
     };
+    let select = |later| select_at(later, 1_800_000_030_999);
     let error = select("3,1800000900 3,1,881").unwrap_err().to_string();
     assert!(error.contains("2, or a revision from 3 to 6"), "{error}");
     // The first mark is a merged minute, and the second one is ahead of its backup.
     for later in ["6,1800000059,59", "6,1800000900"] {
         assert_eq!(select(later).unwrap().shortfall, Some(Shortfall::Imprecise));
     }
+    // After a backward step of the clock, the last mark ends after its backup was taken.
+    let point = select_at("6,1800000104,5", 1_800_000_104_999).unwrap();
+    let shortfall = Some(Shortfall::AfterNewest);
+    assert_eq!((point.revision, point.shortfall), (6, shortfall));
 }
