@@ -276,6 +276,7 @@ fn run_node(
     });
     // Dropping the runtime would wait forever for a backup that is blocked on a hung file server.
     runtime.shutdown_timeout(RUNTIME_STOP_MAX);
+    supervisor::flush();
     rejoiner.finish(ended).map_err(|fatal| space.add_to(fatal))
 }
 

@@ -4,7 +4,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use caucus_tests::process::{ChildProcess, command, finish, regular};
-use caucus_tests::wait::LIMIT;
+use caucus_tests::wait::{LIMIT, Stopwatch, wait_until};
 use caucus_tests::{ports, programs, report_skip};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -16,7 +16,7 @@ struct Notifying {
     port: u16,
     node: ChildProcess,
     notifications: UnixDatagram,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl Notifying {
@@ -39,7 +39,7 @@ impl Notifying {
             port,
             node,
             notifications,
-            _dir: dir,
+            dir,
         }
     }
 
@@ -88,6 +88,22 @@ fn node_without_peers_is_live_but_not_ready() {
     }
     assert!(!is_ready(node.port));
     node.stop();
+}
+
+#[test]
+fn a_stopping_node_waits_until_systemd_has_room_for_its_notification() {
+    let node = Notifying::start(3);
+    // The first heartbeat follows the installation of the signal handlers.
+    assert_eq!(node.next(), "WATCHDOG=1");
+    let filler = UnixDatagram::unbound().expect("a socket");
+    filler.set_nonblocking(true).expect("a mode");
+    let socket = node.dir.path().join("notify");
+    while filler.send_to(b"WATCHDOG=1", &socket).is_ok() {}
+    node.node.signal(Signal::TERM);
+    // A node without peers stops in less time.
+    let full = Stopwatch::start();
+    wait_until("half a second", LIMIT, || full.elapsed().as_millis() >= 500);
+    assert_eq!(node.next_state_change(), "STOPPING=1");
 }
 
 #[test]

@@ -14,6 +14,16 @@ const READY_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(50);
 /// The minimum interval of watchdog notifications, so that they cannot saturate the node.
 const WATCHDOG_INTERVAL_MIN: Duration = Duration::from_millis(1);
+/// The longest wait of an exiting process for systemd to read its notifications.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+
+enum NotifierJob {
+    Notify(NotifyState<'static>),
+    /// Signals that all earlier notifications are sent.
+    Flush(Sender<()>),
+}
+
+static JOBS: OnceLock<Sender<NotifierJob>> = OnceLock::new();
 
 fn has_notify_socket() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some()
@@ -21,24 +31,38 @@ fn has_notify_socket() -> bool {
 
 /// Sends a notification without blocking. A dedicated thread waits for systemd to read it.
 fn notify_systemd(state: NotifyState<'static>) {
-    static STATES: OnceLock<Sender<NotifyState<'static>>> = OnceLock::new();
     if !has_notify_socket() {
         return;
     }
-    let states = STATES.get_or_init(|| {
-        let (sender, states) = mpsc::channel();
-        std::thread::spawn(move || send(&states));
+    let jobs = JOBS.get_or_init(|| {
+        let (sender, jobs) = mpsc::channel();
+        std::thread::spawn(move || send(&jobs));
         sender
     });
     // The thread lives as long as the process.
-    let _ = states.send(state);
+    let _ = jobs.send(NotifierJob::Notify(state));
 }
 
-fn send(states: &Receiver<NotifyState<'static>>) {
-    for state in states {
-        if let Err(error) = sd_notify::notify(&[state]) {
-            tracing::warn!(%error, "failed to notify systemd");
+fn send(jobs: &Receiver<NotifierJob>) {
+    for job in jobs {
+        match job {
+            NotifierJob::Notify(state) => {
+                if let Err(error) = sd_notify::notify(&[state]) {
+                    tracing::warn!(%error, "failed to notify systemd");
+                }
+            }
+            NotifierJob::Flush(done) => _ = done.send(()),
         }
+    }
+}
+
+/// Waits for the queued notifications, which the exit of the process would discard.
+pub(crate) fn flush() {
+    let (done, flushed) = mpsc::channel();
+    if let Some(jobs) = JOBS.get()
+        && jobs.send(NotifierJob::Flush(done)).is_ok()
+    {
+        let _ = flushed.recv_timeout(FLUSH_TIMEOUT);
     }
 }
 
