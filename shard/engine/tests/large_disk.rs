@@ -108,11 +108,11 @@ fn sync(engine: &RocksEngine) {
     receiver.recv().expect("called").expect("sync");
 }
 
-/// Polls a condition for up to two minutes.
+/// Polls a condition for up to ten minutes. The engine pauses for a multiple of each step's duration, which grows on a busy machine.
 fn until(engine: &RocksEngine, what: &str, mut condition: impl FnMut() -> bool) {
     let (_sender, never) = mpsc::channel::<()>();
     let pause = || never.recv_timeout(Duration::from_millis(20)).is_ok();
-    let holds = (0..6000).any(|_| condition() || pause());
+    let holds = (0..30_000).any(|_| condition() || pause());
     assert!(holds, "{what}: {:?}", engine.stats());
 }
 
