@@ -108,13 +108,14 @@ fn simulated_seeds_pass_with_a_careless_operator() {
 
 #[test]
 fn simulated_seeds_find_the_bugs_of_operator_commands() {
-    for (bug, reason) in [
-        ("repair-exceeds-replica-limit", "drain of group"),
-        ("full-disk-takes-replicas", "known to be full"),
-        ("group-on-dead-nodes", "known to be down"),
-        ("unconfirmed-voters", "has changed its voters"),
+    for (bug, first, reason) in [
+        ("repair-exceeds-replica-limit", FIRST, "drain of group"),
+        ("full-disk-takes-replicas", FIRST, "known to be full"),
+        ("group-on-dead-nodes", FIRST, "known to be down"),
+        // Seed 1004 exposes this bug to another check, which ends the search.
+        ("unconfirmed-voters", "1005", "has changed its voters"),
     ] {
-        let (is_found, output) = sim(&["--planted", bug, "--from", FIRST, "--seeds", "60"]);
+        let (is_found, output) = sim(&["--planted", bug, "--from", first, "--seeds", "60"]);
         assert!(is_found && output.contains(reason), "{output}");
     }
 }
