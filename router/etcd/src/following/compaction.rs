@@ -24,19 +24,20 @@ impl EtcdServices {
             let revision = Revision(u64::try_from(request.revision).or(Err(Refusal::Compacted))?);
             let granted = self.frontend.check_granted(revision, deadline).await;
             granted.map_err(refused)?;
-            let Some(response) = self.forward(request, deadline).await? else {
-                return Ok(None);
+            let forwarded = self.forward(request, deadline).await;
+            let is_physical = match &forwarded {
+                Ok(Some(_)) => request.physical,
+                // This error also tells the client that the history is gone, for example after a lost response.
+                Err(error) if error.message() == Refusal::Compacted.to_string() => false,
+                Ok(None) | Err(_) => return forwarded,
             };
-            // The driver would copy the new floor only with its next poll.
+            // The driver would copy etcd's floor only with its next poll.
             let system = self.frontend.as_system();
-            match system
-                .raise_floor(revision, request.physical, deadline)
-                .await
-            {
+            match system.raise_floor(revision, is_physical, deadline).await {
                 Err(error) if !matches!(error.reason, Reason::Compacted { .. }) => {
                     Err(refused(error))
                 }
-                Ok(()) | Err(_) => Ok(Some(response)),
+                Ok(()) | Err(_) => forwarded,
             }
         })
     }

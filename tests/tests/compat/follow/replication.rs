@@ -24,6 +24,7 @@ fn a_follower_mirrors_etcd_and_serves_its_clients() {
     let cluster = follower_of(&etcd, 3);
     parts!(
         keys_and_events_are_those_of_etcd(&etcd, &cluster, copied),
+        a_repeated_compaction_reaches_the_copy_before_its_response(&etcd, &cluster),
         requests_are_forwarded_and_reads_are_linearizable(&etcd, &cluster),
         a_watch_moves_between_the_sides(&etcd, &cluster),
         blockers_abort_a_promotion(&etcd, &cluster),
@@ -72,6 +73,19 @@ fn keys_and_events_are_those_of_etcd(etcd: &EtcdCluster, cluster: &DevCluster, c
         let read = copy.try_keys(last - 1);
         read.is_err_and(|error| error.message().contains("compacted"))
     });
+}
+
+fn a_repeated_compaction_reaches_the_copy_before_its_response(
+    etcd: &EtcdCluster,
+    cluster: &DevCluster,
+) {
+    let (source, copy) = (etcd.api(0), EtcdApi::at(&cluster.address(1)));
+    let [first, second] = ["1", "2"].map(|value| source.put(&key(0, "versions"), value));
+    source.compact(second);
+    for result in [copy.try_compact(second), copy.try_keys(first).map(drop)] {
+        let error = result.expect_err("etcd has compacted the revision");
+        assert!(error.message().contains("compacted"), "{error}");
+    }
 }
 
 fn requests_are_forwarded_and_reads_are_linearizable(etcd: &EtcdCluster, cluster: &DevCluster) {

@@ -191,14 +191,17 @@ impl EtcdApi {
         }
     }
 
-    #[track_caller]
-    pub(super) fn compact(&self, revision: i64) {
+    pub(super) fn try_compact(&self, revision: i64) -> Result<(), Status> {
         let request = CompactionRequest {
             revision,
             physical: false,
         };
-        let done = self.call(self.kv().compact(request));
-        done.expect("the compaction failed");
+        self.call(self.kv().compact(request)).map(drop)
+    }
+
+    #[track_caller]
+    pub(super) fn compact(&self, revision: i64) {
+        self.try_compact(revision).expect("the compaction failed");
     }
 
     #[track_caller]
