@@ -25,6 +25,8 @@ pub(super) struct LeaseRegistrations<'a> {
     registered: BTreeSet<LeaseGrantId>,
     /// Whether the last registration has failed or was interrupted.
     pub(super) is_incomplete: bool,
+    /// The number of registrations that have failed.
+    pub(super) failures: usize,
 }
 
 impl<'a> LeaseRegistrations<'a> {
@@ -35,6 +37,7 @@ impl<'a> LeaseRegistrations<'a> {
             known,
             registered: BTreeSet::new(),
             is_incomplete: false,
+            failures: 0,
         }
     }
 
@@ -54,6 +57,7 @@ impl<'a> LeaseRegistrations<'a> {
         self.registered.extend(done.into_iter().flatten());
         let mut wanted = homes.values().flatten();
         self.is_incomplete = wanted.any(|lease| !self.registered.contains(lease));
+        self.failures += usize::from(self.is_incomplete);
         !self.is_incomplete
     }
 

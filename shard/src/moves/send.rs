@@ -51,6 +51,8 @@ const FREEZE_DOUBLINGS_MAX: u64 = 2;
 /// The maximum wait for lock holders and ending leases behind the freeze gate. A rejected write also waits for the freeze,
 /// and must then finish within the default request timeout of 5 s. Only a doubled freeze exceeds that timeout.
 const GATE_WAIT_MAX: Duration = Duration::from_secs(2);
+/// After this many failed registrations, leases end so often that the first freeze already needs the gate.
+const GATE_AFTER_FAILURES: usize = 5;
 /// The gate stays open for this long after it has not helped, for example because a coordinator is unavailable.
 const GATE_BACKOFF: Duration = Duration::from_secs(15);
 /// The backoff after a move was aborted because the destination lacks disk space.
@@ -172,10 +174,13 @@ impl<'a> Sender<'a> {
         from.lock().expect("the mutex is not poisoned")
     }
 
-    /// Copies most of the data. After a failed freeze, the copy continues behind the freeze gate until no lock holder and
-    /// no unregistered lease remains. The result then includes the gate's guard.
+    /// Copies most of the data. If a freeze has failed or is likely to fail, the copy continues behind the freeze gate until
+    /// no lock holder and no unregistered lease remains. The result then includes the gate's guard.
     async fn prepare_freeze(&mut self) -> Result<(Departure, Option<Arc<VnodeRanges>>), Failure> {
         let mut copy = self.copy_while_serving().await?;
+        if self.leases.failures >= GATE_AFTER_FAILURES {
+            self.gates_from().get_or_insert_with(Instant::now);
+        }
         if self.gates_from().is_none_or(|from| Instant::now() < from) {
             return Ok((copy, None));
         }
