@@ -150,8 +150,11 @@ struct Recorder {
 impl Recorder {
     fn start(program: &Path, name: &str, traffic: &str, endpoints: &str) -> Recorder {
         let report = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("robustness-{name}"));
+        // Only a failed run leaves its report, which a repetition must not destroy.
         if report.exists() {
-            std::fs::remove_dir_all(&report).expect("failed to remove the previous report");
+            let failed = report.with_extension("failed");
+            _ = std::fs::remove_dir_all(&failed);
+            std::fs::rename(&report, failed).expect("failed to keep the previous report");
         }
         std::fs::create_dir_all(&report).expect("failed to create the report directory");
         let (reader, input) = std::io::pipe().expect("failed to create a pipe");
