@@ -46,6 +46,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--only", action="append", choices=SYSTEMS, help="measure only this system (may be repeated)")
     cli.add_selection(parser, "--parts", PARTS, DEFAULT_PARTS)
     parser.add_argument("--workloads", help="comma-separated workloads of the part protocols [all]")
+    parser.add_argument("--grpc-only", action="store_true", help="measure only etcd's gRPC API in the part protocols")
     parser.add_argument("--untuned", action="store_true", help="skip the tuned systems and the distribution's etcd")
     parser.add_argument("--check", action="store_true",
                         help="smoke test: run each workload briefly and do not check the targets; "
@@ -101,8 +102,8 @@ def resolve(options: argparse.Namespace) -> None:
         raise cli.UsageError("the part baseline and --only baseline require --baseline")
     if options.baseline and not {"baseline", "kubernetes"} & set(options.parts):
         raise cli.UsageError("--baseline applies only to the parts baseline and kubernetes")
-    if options.write and (options.only or options.check or options.workloads):
-        raise cli.UsageError("--write requires all systems and all workloads")
+    if options.write and (options.only or options.check or options.workloads or options.grpc_only):
+        raise cli.UsageError("--write requires all systems, all protocols and all workloads")
     if options.new_build and not options.write:
         raise cli.UsageError("--new-build requires --write")
     if min(options.retries or 0, options.jit_warmup) < 0:

@@ -55,7 +55,8 @@ def protocols(comparison: Comparison) -> None:
     """Only the systems that are compared with each other run together, because idle clusters use CPU time too."""
     options = comparison.options
     for contenders in (beside_etcd, beside_zookeeper):
-        comparison.take_turns(list(contenders(comparison)), options.workloads.split(",") if options.workloads else WORKLOADS)
+        selected = [it for it in contenders(comparison) if it.target == "etcd-grpc" or not options.grpc_only]
+        comparison.take_turns(selected, options.workloads.split(",") if options.workloads else WORKLOADS)
     if options.check:
         check_kubernetes(comparison)
 
