@@ -7,10 +7,10 @@ use caucus_api::shard::{
     Write, move_call,
 };
 use caucus_api::txn::{TxnBuilder, lease_step};
-use caucus_api::{LeaseStepKind, ReplyBody, RequestBody, WriteAction};
+use caucus_api::{Failure, LeaseStepKind, ReplyBody, RequestBody, WriteAction};
 use caucus_ring::FormatLevel;
 use prost::Message;
-use tokio::time::{Duration, sleep};
+use tokio::time::{Duration, sleep, timeout};
 
 use super::support::{TestShardCluster, until, within, without_oracle_timeout};
 
@@ -103,6 +103,39 @@ async fn a_group_lists_no_copy_of_a_leased_key() {
         }
         cluster.end().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_registrations_close_the_gate_before_the_first_freeze() {
+    let cluster = TestShardCluster::one().await;
+    let (lease, keys) = (cluster.lease_id(1, 0), [cluster.key(1, 0)]);
+    cluster.grant_with_keys(lease, &keys).await;
+    let [source, target] = [1, 2].map(|group| cluster.nodes[&1].shard.published(group));
+    cluster
+        .reach
+        .gate(|_, body| !matches!(body, RequestBody::Write(_)));
+    cluster.start_move(1, &keys[0]);
+    let attach = Put {
+        lease,
+        ..Put::default()
+    };
+    let rejection = async {
+        loop {
+            let write = cluster.write(&keys[0], WriteAction::Put(attach.clone()));
+            let request = cluster.request(RequestBody::Write(write.encode_to_vec().into()));
+            match cluster.call(request).await.body {
+                Some(ReplyBody::Error(error)) => return Failure::from(error),
+                Some(_) | None => sleep(Duration::from_secs(1)).await,
+            }
+        }
+    };
+    // Each of about 20 passes waits for two registrations to time out.
+    let rejected = timeout(Duration::from_secs(500), rejection).await;
+    assert_eq!(rejected, Ok(Failure::Moved { epoch: 0 }));
+    assert!(source.view().moves.frozen.is_empty());
+    cluster.reach.open();
+    until("the move", || target.view().taken == 1).await;
+    cluster.end().await;
 }
 
 #[tokio::test]
