@@ -51,7 +51,8 @@ const FREEZE_DOUBLINGS_MAX: u64 = 2;
 /// The maximum wait for lock holders and ending leases behind the freeze gate. A rejected write also waits for the freeze,
 /// and must then finish within the default request timeout of 5 s. Only a doubled freeze exceeds that timeout.
 const GATE_WAIT_MAX: Duration = Duration::from_secs(2);
-/// After this many failed registrations, leases end so often that the first freeze already needs the gate.
+/// After this many failed registrations, the first freeze already closes the gate. Leases that end often cause such
+/// failures, and so does an unavailable lease home.
 const GATE_AFTER_FAILURES: usize = 5;
 /// The gate stays open for this long after it has not helped, for example because a coordinator is unavailable.
 const GATE_BACKOFF: Duration = Duration::from_secs(15);

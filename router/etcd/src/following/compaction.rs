@@ -28,7 +28,7 @@ impl EtcdServices {
             let is_physical = match &forwarded {
                 Ok(Some(_)) => request.physical,
                 // This error also tells the client that the history is gone, for example after a lost response.
-                Err(error) if error.message() == Refusal::Compacted.to_string() => false,
+                Err(error) if Refusal::Compacted.matches(error) => false,
                 Ok(None) | Err(_) => return forwarded,
             };
             // The driver would copy etcd's floor only with its next poll.

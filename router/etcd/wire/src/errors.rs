@@ -115,6 +115,11 @@ impl Refusal {
     pub fn relayed(self) -> Status {
         Status::unknown(self.to_string())
     }
+
+    /// Whether a status reports this error, directly or [relayed](Self::relayed).
+    pub fn matches(self, status: &Status) -> bool {
+        status.message() == self.to_string()
+    }
 }
 
 impl From<Refusal> for Status {

@@ -22,7 +22,6 @@ use tonic::{Code, Status};
 
 use super::connection::{AUTHENTICATE, BULK_TIMEOUT};
 use super::download::DetachedDownload;
-use super::errors::is;
 use super::messages::decode;
 use super::{AccountConverter, EtcdConnection};
 use crate::SourceError;
@@ -160,8 +159,8 @@ async fn requires_login(connection: &EtcdConnection) -> Result<bool, Status> {
         .call(AUTHENTICATE, AuthenticateRequest::default())
         .await
     {
-        Err(status) if is(&status, Refusal::AuthNotEnabled) => Ok(false),
-        Err(status) if !is(&status, Refusal::AuthFailed) => Err(status),
+        Err(status) if Refusal::AuthNotEnabled.matches(&status) => Ok(false),
+        Err(status) if !Refusal::AuthFailed.matches(&status) => Err(status),
         Ok(()) | Err(_) => Ok(true),
     }
 }

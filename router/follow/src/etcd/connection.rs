@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use super::endpoint::{EtcdEndpoint, RpcFailure};
-use super::errors::{is, needs_token};
+use super::errors::needs_token;
 use super::head::Barrier;
 use super::messages::{MessageStream, decode};
 use super::own_watches::OwnWatches;
@@ -267,7 +267,7 @@ impl EtcdConnection {
                     Err(failure) => failure,
                 };
                 let is_unavailable = status.code() == Code::Unavailable;
-                if is_unsent || is_unavailable && !is(&status, Refusal::LeaderChanged) {
+                if is_unsent || is_unavailable && !Refusal::LeaderChanged.matches(&status) {
                     self.leave(index);
                 }
                 let may_repeat = is_unsent || is_unavailable && limit.is_some();
@@ -311,7 +311,7 @@ impl EtcdConnection {
             match self.exchange(index, rpc, login.token?).await {
                 Err(RpcFailure { status, .. })
                     if needs_token(&status)
-                        || lacks_token && is(&status, Refusal::PermissionDenied) =>
+                        || lacks_token && Refusal::PermissionDenied.matches(&status) =>
                 {
                     let login = self.login(index, credentials, Some(login.at)).await?;
                     self.exchange(index, rpc, login.token?).await
@@ -378,8 +378,8 @@ impl EtcdConnection {
                 let token = HeaderValue::try_from(response.token).map(Some);
                 token.map_err(|_| Status::internal("etcd has issued an invalid token"))
             }
-            Err(failure) if is(&failure.status, Refusal::AuthNotEnabled) => Ok(None),
-            Err(failure) if is(&failure.status, Refusal::AuthFailed) => {
+            Err(failure) if Refusal::AuthNotEnabled.matches(&failure.status) => Ok(None),
+            Err(failure) if Refusal::AuthFailed.matches(&failure.status) => {
                 Err(Status::failed_precondition(format!(
                     "etcd has rejected the follower's user {:?} or its password: correct --from-user",
                     credentials.name

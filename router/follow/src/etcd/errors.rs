@@ -14,24 +14,19 @@ const LEARNER: &str = "etcdserver: rpc not supported for learner";
 
 /// Whether etcd has rejected a request because of a CORRUPT alarm. Such a request was not applied.
 pub fn is_fenced(status: &Status) -> bool {
-    is(status, Refusal::Corrupt)
-}
-
-/// Compares only the text, because etcd's Lock and Election services lose the code.
-pub(super) fn is(status: &Status, refusal: Refusal) -> bool {
-    status.message() == refusal.to_string()
+    Refusal::Corrupt.matches(status)
 }
 
 /// Whether etcd has rejected a request for its token, before executing it.
 pub(super) fn needs_token(status: &Status) -> bool {
-    is(status, Refusal::InvalidAuthToken)
-        || is(status, Refusal::UserEmpty)
+    Refusal::InvalidAuthToken.matches(status)
+        || Refusal::UserEmpty.matches(status)
         || OLD_TOKEN.contains(&status.message())
 }
 
 /// Whether a member has rejected a request that another member may serve, before executing it.
 pub(super) fn needs_other_member(status: &Status) -> bool {
-    status.code() == Code::Unavailable && is(status, Refusal::NoLeader)
+    status.code() == Code::Unavailable && Refusal::NoLeader.matches(status)
         || status.message() == LEARNER
 }
 
@@ -39,14 +34,14 @@ impl From<Status> for SourceError {
     fn from(status: Status) -> SourceError {
         let message = status.message().to_owned();
         SourceError::Refused(match status.code() {
-            _ if is(&status, Refusal::Compacted) => return SourceError::Compacted,
-            _ if is(&status, Refusal::UserEmpty) => {
+            _ if Refusal::Compacted.matches(&status) => return SourceError::Compacted,
+            _ if Refusal::UserEmpty.matches(&status) => {
                 "etcd requires authentication: specify a user with the root role in --from-user".to_owned()
             }
             _ if is_fenced(&status) => {
                 "etcd has a CORRUPT alarm, which another follower may have raised: see `etcdctl alarm list`".to_owned()
             }
-            _ if is(&status, Refusal::TooManyRequests) => return SourceError::Unavailable(message),
+            _ if Refusal::TooManyRequests.matches(&status) => return SourceError::Unavailable(message),
             Code::Unavailable
             | Code::DeadlineExceeded
             | Code::Cancelled

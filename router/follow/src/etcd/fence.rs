@@ -22,7 +22,7 @@ use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::EtcdConnection;
-use super::errors::{is, is_fenced};
+use super::errors::is_fenced;
 use super::head::Barrier;
 use crate::{SourceError, Ticket};
 
@@ -120,7 +120,7 @@ async fn claim(connection: &EtcdConnection, ticket: &Ticket) -> Result<(), Statu
         .call("/etcdserverpb.Lease/LeaseGrant", grant)
         .await
     {
-        Err(status) if !is(&status, Refusal::LeaseExists) => return Err(status),
+        Err(status) if !Refusal::LeaseExists.matches(&status) => return Err(status),
         Ok(()) | Err(_) => {}
     }
     let key = Bytes::from_static(CLAIM_KEY.as_bytes());
@@ -175,7 +175,7 @@ pub(super) async fn lift(
         .await
     {
         // During another alarm, the lease remains, and expires afterwards.
-        Err(status) if !is(&status, Refusal::LeaseNotFound) && !is_fenced(&status) => {
+        Err(status) if !Refusal::LeaseNotFound.matches(&status) && !is_fenced(&status) => {
             Err(status.into())
         }
         Ok(()) | Err(_) => Ok(()),

@@ -13,7 +13,6 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::EtcdConnection;
-use super::errors::is;
 use super::fence::{CLAIM_KEY, attempt_of};
 use crate::{Phase, SourceError, SourceHead, SourceStanding};
 
@@ -193,7 +192,7 @@ async fn find_floor(connection: &EtcdConnection, known: u64, current: u64) -> Re
 async fn is_compacted(connection: &EtcdConnection, revision: u64) -> Result<bool, Status> {
     match read_claim(connection, revision).await {
         Ok(_) => Ok(false),
-        Err(status) if is(&status, Refusal::Compacted) => Ok(true),
+        Err(status) if Refusal::Compacted.matches(&status) => Ok(true),
         Err(status) => Err(status),
     }
 }
