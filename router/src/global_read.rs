@@ -8,15 +8,12 @@
 //!
 //! Each step takes one round trip if the node has a replica of the key's group.
 
-use std::pin::pin;
-
 use bytes::Bytes;
 use caucus_api::RequestBody;
-use caucus_api::shard::{Get, ReadMode};
+use caucus_api::shard::Get;
 use caucus_planted as planted;
 use caucus_ring::Revision;
 use caucus_sync::atomic::Ordering;
-use futures::future::join;
 use tokio::time::Instant;
 
 use crate::state::OracleRevision;
@@ -37,23 +34,16 @@ impl Router {
             ..Get::default()
         });
         let read_at_least = async |revision| {
-            // A follower on another node would be no closer than the leader.
-            let mode = match self.table().is_some_and(|it| it.has_local_replica(&key)) {
-                true => ReadMode::Local,
-                false => ReadMode::Leader,
-            };
-            let reply = self.send_get(&key, &body, mode, revision, deadline);
+            let reply = self.send_get(&key, &body, None, revision, deadline);
             crate::get::read(reply.await?)
         };
-        let last = match self.predict_granted() {
-            None => self.granted_in_term(deadline).await?,
+        let (predicted, query) = (self.predict_granted(), self.query_granted());
+        let last = match predicted {
+            None => query.response(deadline).await?,
             Some(predicted) => {
-                let (last, read) = (
-                    pin!(self.granted_in_term(deadline)),
-                    pin!(read_at_least(predicted.revision)),
-                );
-                let (last, read) = join(last, read).await;
-                let last = last?;
+                // A response that arrives during the read needs neither a timer nor a wake-up of this task.
+                let read = read_at_least(predicted.revision).await;
+                let last = query.response(deadline).await?;
                 if proves(last, predicted) || planted::is(planted::PREDICTION_NOT_CHECKED) {
                     return read;
                 }

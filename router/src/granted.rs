@@ -28,10 +28,24 @@ pub struct PlacementFacts {
     pub index: u64,
 }
 
+/// A caller's share in a request to the oracle, which proceeds without being polled.
+pub(crate) struct GrantedQuery(oneshot::Receiver<Result<OracleRevision, Error>>);
+
+impl GrantedQuery {
+    /// Waits for the last granted revision and the oracle's term.
+    pub(crate) async fn response(self, deadline: Instant) -> Result<OracleRevision, Error> {
+        match timeout_at(deadline, self.0).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(_)) => Err(unavailable("the oracle request was dropped")),
+            Err(_) => Err(unavailable("the oracle request timed out")),
+        }
+    }
+}
+
 impl Router {
     /// Returns the last revision granted in the cluster, confirmed by the oracle after this call began.
     pub async fn granted(&self, deadline: Instant) -> Result<Revision, Error> {
-        Ok(self.granted_in_term(deadline).await?.revision)
+        Ok(self.query_granted().response(deadline).await?.revision)
     }
 
     /// Fails if the revision was never granted. A revision already seen in a reply needs no oracle request.
@@ -45,8 +59,8 @@ impl Router {
         })
     }
 
-    /// Like [`granted`](Self::granted), with the oracle's term.
-    pub(crate) async fn granted_in_term(&self, deadline: Instant) -> Result<OracleRevision, Error> {
+    /// Joins the next request to the oracle.
+    pub(crate) fn query_granted(&self) -> GrantedQuery {
         let (reply_sender, answer) = oneshot::channel();
         let begins = {
             let mut queue = self.queue();
@@ -56,11 +70,7 @@ impl Router {
         if begins {
             tokio::spawn(self.clone().serve_waiters());
         }
-        match timeout_at(deadline, answer).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => Err(unavailable("the oracle request was dropped")),
-            Err(_) => Err(unavailable("the oracle request timed out")),
-        }
+        GrantedQuery(answer)
     }
 
     /// Returns the last known state of the placement group. A new term needs no dedicated request: the node learns it

@@ -176,9 +176,9 @@ impl RoutingTable {
         self.node(local.unwrap_or(group.replicas[turn]))
     }
 
-    /// Whether this node has a voter of the group that owns a key.
-    pub(crate) fn has_local_replica(&self, key: &[u8]) -> bool {
-        let local = self.local.zip(self.route(key));
+    /// Whether this node has a voter of a group.
+    pub(crate) fn has_local_replica(&self, group: GroupId) -> bool {
+        let local = self.local.zip(self.group(group));
         local.is_some_and(|(node, group)| group.replicas.contains(&node))
     }
 

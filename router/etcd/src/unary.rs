@@ -113,11 +113,16 @@ pub(super) fn decode<Q: Message + Default>(data: &[u8]) -> Option<Q> {
 
 /// Returns a response with one message, followed by trailers with an OK status.
 fn answer(framed: Bytes) -> Response<Body> {
-    let mut trailers = HeaderMap::with_capacity(1);
-    trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+    // A map without a capacity would allocate room for six fields.
+    let single = |name, value| {
+        let mut fields = HeaderMap::with_capacity(1);
+        fields.insert(name, value);
+        fields
+    };
+    let trailers = single(Status::GRPC_STATUS, HeaderValue::from_static("0"));
     let frames = [Frame::data(framed), Frame::trailers(trailers)].map(Ok::<_, Infallible>);
     let mut answer = Response::new(Body::new(StreamBody::new(stream::iter(frames))));
-    answer.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    *answer.headers_mut() = single(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     answer
 }
 

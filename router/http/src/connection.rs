@@ -6,7 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use caucus_access::{
     ConnectionBudget, Frontend, Peer, is_closed_by_client, log_disconnect, log_routine_disconnect,
@@ -14,7 +14,7 @@ use caucus_access::{
 use caucus_http_wire::{CoalescingStream, HEADERS_BYTES_MAX};
 use caucus_tls::Stream;
 use futures::future::{Either, FutureExt as _};
-use http::header::{CONNECTION, CONTENT_LENGTH};
+use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, DATE};
 use http::{HeaderValue, Method, Request, Response, Version};
 use http_body_util::Either as EitherBody;
 use hyper::body::{Body as _, Incoming};
@@ -98,6 +98,8 @@ fn builder(options: &ServerOptions) -> Builder<TokioExecutor> {
     builder
         .http2()
         .timer(TokioTimer::new())
+        // See `add_date`.
+        .auto_date_header(false)
         .max_concurrent_streams(options.streams_max)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         // All calls of a client can time out during one pause of this node. By default h2 closes the connection after
@@ -147,7 +149,12 @@ async fn serve_connection(
             }
             answer.map(|body| TrackedBody::new(body, charge, call))
         };
-        with_heartbeats(responding, has_heartbeats)
+        with_heartbeats(responding, has_heartbeats).map(move |mut response| {
+            if !is_old {
+                add_date(&mut response);
+            }
+            Ok::<_, Infallible>(response)
+        })
     });
     let mut connection = pin!(builder.serve_connection(stream, service));
     let closing = until_closing(&calls, options, (&shutdown, &grace_ended));
@@ -184,13 +191,13 @@ async fn serve_connection(
 fn with_heartbeats(
     responding: impl Future<Output = Response<TrackedBody>> + Send + 'static,
     has_heartbeats: bool,
-) -> impl Future<Output = Result<Response<EitherBody<TrackedBody, axum::body::Body>>, Infallible>> {
+) -> impl Future<Output = Response<EitherBody<TrackedBody, axum::body::Body>>> {
     if !has_heartbeats {
-        return Either::Left(responding.map(|response| Ok(response.map(EitherBody::Left))));
+        return Either::Left(responding.map(|response| response.map(EitherBody::Left)));
     }
     let pending = responding.map(|response| response.map(axum::body::Body::new));
     let responding = heartbeat::respond(pending.boxed()).boxed();
-    Either::Right(responding.map(|response| Ok(response.map(EitherBody::Right))))
+    Either::Right(responding.map(|response| response.map(EitherBody::Right)))
 }
 
 /// Waits for a reason to close a connection, and returns whether that reason is the idle timeout.
@@ -218,6 +225,17 @@ fn without_body(mut answer: Response<Body>) -> Response<Body> {
         answer.headers_mut().insert(CONTENT_LENGTH, length.into());
     }
     whole(answer.map(|_| Default::default()))
+}
+
+/// Adds the `Date` header to an HTTP/2 response. gRPC has no use for it, and both peers would pay for it on every call.
+fn add_date<B>(response: &mut Response<B>) {
+    let headers = response.headers_mut();
+    let content_type = headers.get(CONTENT_TYPE);
+    if content_type.is_none_or(|it| it != "application/grpc")
+        && let Ok(date) = httpdate::fmt_http_date(SystemTime::now()).try_into()
+    {
+        headers.insert(DATE, date);
+    }
 }
 
 /// Logs a failure that closes an HTTP/1 connection, and tells the client if the node is leaving.
@@ -286,6 +304,20 @@ mod tests {
         let ended = server.serve_connection(TokioIo::new(stream), service).await;
         let error = ended.unwrap_err();
         explain(&*error)
+    }
+
+    #[test]
+    fn every_response_except_grpc_has_a_date() {
+        let date_of = |content_type: Option<&'static str>| {
+            let mut response = Response::new(());
+            let header = content_type.map(|it| (CONTENT_TYPE, HeaderValue::from_static(it)));
+            response.headers_mut().extend(header);
+            add_date(&mut response);
+            let date = response.headers().get(DATE);
+            date.map(|date| httpdate::parse_http_date(date.to_str().unwrap()).unwrap())
+        };
+        assert!(date_of(None).is_some() && date_of(Some("application/json")).is_some());
+        assert_eq!(date_of(Some("application/grpc")), None);
     }
 
     #[tokio::test]
