@@ -98,7 +98,7 @@ fn builder(options: &ServerOptions) -> Builder<TokioExecutor> {
     builder
         .http2()
         .timer(TokioTimer::new())
-        // See `add_date`.
+        // See `with_date`.
         .auto_date_header(false)
         .max_concurrent_streams(options.streams_max)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -149,12 +149,8 @@ async fn serve_connection(
             }
             answer.map(|body| TrackedBody::new(body, charge, call))
         };
-        with_heartbeats(responding, has_heartbeats).map(move |mut response| {
-            if !is_old {
-                add_date(&mut response);
-            }
-            Ok::<_, Infallible>(response)
-        })
+        with_heartbeats(responding, has_heartbeats)
+            .map(move |response| Ok::<_, Infallible>(with_date(response, is_old)))
     });
     let mut connection = pin!(builder.serve_connection(stream, service));
     let closing = until_closing(&calls, options, (&shutdown, &grace_ended));
@@ -227,15 +223,18 @@ fn without_body(mut answer: Response<Body>) -> Response<Body> {
     whole(answer.map(|_| Default::default()))
 }
 
-/// Adds the `Date` header to an HTTP/2 response. gRPC has no use for it, and both peers would pay for it on every call.
-fn add_date<B>(response: &mut Response<B>) {
+/// Adds the `Date` header, which hyper adds only to HTTP/1 responses. gRPC has no use for it, and both peers would pay for
+/// it on every call.
+fn with_date<B>(mut response: Response<B>, is_http1: bool) -> Response<B> {
     let headers = response.headers_mut();
     let content_type = headers.get(CONTENT_TYPE);
-    if content_type.is_none_or(|it| it != "application/grpc")
+    if !is_http1
+        && content_type.is_none_or(|it| it != "application/grpc")
         && let Ok(date) = httpdate::fmt_http_date(SystemTime::now()).try_into()
     {
         headers.insert(DATE, date);
     }
+    response
 }
 
 /// Logs a failure that closes an HTTP/1 connection, and tells the client if the node is leaving.
@@ -312,7 +311,7 @@ mod tests {
             let mut response = Response::new(());
             let header = content_type.map(|it| (CONTENT_TYPE, HeaderValue::from_static(it)));
             response.headers_mut().extend(header);
-            add_date(&mut response);
+            let response = with_date(response, false);
             let date = response.headers().get(DATE);
             date.map(|date| httpdate::parse_http_date(date.to_str().unwrap()).unwrap())
         };
