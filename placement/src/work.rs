@@ -107,6 +107,19 @@ impl LoadTracker {
         self.keys.insert(node, keys.collect());
     }
 
+    /// Counts the vnodes of silent nodes as idle, but keeps their sizes. The next leader replaces only the records of the
+    /// vnodes that it lists, and it omits an empty vnode without requests.
+    pub(crate) fn decay_silent(&mut self, is_silent: impl Fn(NodeId) -> bool, now: Duration) {
+        for known in self.vnodes.values_mut().filter(|it| is_silent(it.node)) {
+            let idle = VnodeLoad {
+                bytes: known.now.bytes,
+                ..VnodeLoad::default()
+            };
+            known.record_sample(idle, now);
+        }
+        self.keys.retain(|node, _| !is_silent(*node));
+    }
+
     /// Returns all recorded load, for hot spot analysis.
     pub(crate) fn recorded_load(&self) -> Load {
         let vnodes = self
@@ -312,6 +325,21 @@ mod tests {
             let known = work.vnodes.get(&(Vnode(7), 0));
             assert_eq!(known.map(|it| it.now.bytes), bytes);
         }
+    }
+
+    #[test]
+    fn the_requests_of_a_silent_node_decay_and_its_sizes_stay() {
+        let (mut work, mut busy, hour) = (LoadTracker::default(), load(100.0), 6 * MEAN_OVER);
+        busy.vnodes[0].bytes = 500;
+        busy.keys.push(KeyLoad::default());
+        work.take(NodeId(1), &busy, Duration::ZERO);
+        work.decay_silent(|node| node == NodeId(2), Duration::ZERO);
+        assert_eq!(work.recorded_load(), busy);
+        work.decay_silent(|node| node == NodeId(1), hour);
+        let mut idle = load(0.0);
+        idle.vnodes[0].bytes = 500;
+        assert_eq!(work.recorded_load(), idle);
+        assert!(mean(&work).is_some_and(|mean| mean < 1.0));
     }
 
     #[test]
