@@ -225,6 +225,10 @@ fn without_body(mut answer: Response<Body>) -> Response<Body> {
 
 /// Adds the `Date` header, which hyper adds only to HTTP/1 responses. gRPC has no use for it, and both peers would pay for
 /// it on every call.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "hyper uses this clock for HTTP/1"
+)]
 fn with_date<B>(mut response: Response<B>, is_http1: bool) -> Response<B> {
     let headers = response.headers_mut();
     let content_type = headers.get(CONTENT_TYPE);
