@@ -103,7 +103,6 @@ impl Reports {
             work.copies.take(&catalog, report);
             if let Some(load) = &report.load {
                 work.take(node, load, now);
-                work.decay_silent(|id| liveness.state(id, now) != NodeState::Alive, now);
                 work.splits.take(&catalog, &load.samples, now);
             }
         }

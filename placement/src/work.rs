@@ -2,7 +2,7 @@
 //! starts empty and does no load-based rebalancing in its first minutes.
 
 use std::cell::LazyCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use caucus_api::placement::{HandOver, KeyLoad, Load, VnodeLoad as LoadReport};
@@ -107,17 +107,25 @@ impl LoadTracker {
         self.keys.insert(node, keys.collect());
     }
 
-    /// Counts the vnodes of silent nodes as idle, but keeps their sizes. The next leader replaces only the records of the
-    /// vnodes that it lists, and it omits an empty vnode without requests.
-    pub(crate) fn decay_silent(&mut self, is_silent: impl Fn(NodeId) -> bool, now: Duration) {
-        for known in self.vnodes.values_mut().filter(|it| is_silent(it.node)) {
-            let idle = VnodeLoad {
-                bytes: known.now.bytes,
-                ..VnodeLoad::default()
-            };
-            known.record_sample(idle, now);
+    /// Counts the vnodes of silent nodes as idle, because the next leader replaces only the records that it lists. A part of
+    /// a split vnode keeps its size only while its group `owns` keys of that vnode.
+    fn decay_silent(
+        &mut self,
+        alive: &BTreeSet<NodeId>,
+        owns: impl Fn(Vnode, GroupId) -> bool,
+        now: Duration,
+    ) {
+        for ((vnode, group), known) in &mut self.vnodes {
+            if !alive.contains(&known.node) {
+                let keeps_size = *group == 0 || owns(*vnode, GroupId(*group));
+                let idle = VnodeLoad {
+                    bytes: if keeps_size { known.now.bytes } else { 0 },
+                    ..VnodeLoad::default()
+                };
+                known.record_sample(idle, now);
+            }
         }
-        self.keys.retain(|node, _| !is_silent(*node));
+        self.keys.retain(|node, _| alive.contains(node));
     }
 
     /// Returns all recorded load, for hot spot analysis.
@@ -156,17 +164,26 @@ impl LoadTracker {
         limits: PlannerLimits,
         now: Duration,
     ) {
+        let owns = |vnode, group| {
+            let mut ranges = map
+                .splits()
+                .in_vnode(vnode)
+                .iter()
+                .flat_map(|it| &it.ranges);
+            map.owner(vnode) == group || ranges.any(|it| it.group == group)
+        };
+        self.decay_silent(&health.usable, owns, now);
         let load = |vnode| {
             let parts = self.vnodes.range((vnode, 0)..=(vnode, u32::MAX));
             parts.map(|(_, known)| known.now).sum()
         };
         // Only contention needs the current costs.
-        let costs = LazyCell::new(|| costs(&self.vnodes, map, |it| it.now));
+        let current = LazyCell::new(|| costs(&self.vnodes, map, |it| it.now));
         let inputs = ColocationInputs {
             catalog,
             waiters_min: limits.colocate_waiters,
             linked: &self.splits.links.all,
-            cost: &|group| costs.get(&group).copied().unwrap_or(0),
+            cost: &|group| current.get(&group).copied().unwrap_or(0),
             load: &load,
         };
         health.from_samples = self.colocation.propose(&inputs, now);
@@ -200,15 +217,22 @@ impl LoadTracker {
         health.weights.colocated = colocated;
         health.weights.costs = self.copies.costs.clone();
         health.estimate_factors = self.overruns.factors();
-        health.steady_since = self.steady_since(map, now);
+        let averages = costs(&self.vnodes, map, |it| it.mean);
+        health.steady_since = self.steady_since(averages, &health.without_quorum, now);
         self.timers.now = now;
         health.timers = self.timers.clone();
     }
 
     /// Returns the time since which the average request cost of every group has hardly changed. The average lags behind a
-    /// shift of the load, so a plan that is made before it has settled would be reversed by the next one.
-    fn steady_since(&mut self, map: &ClusterMap, now: Duration) -> Duration {
-        let costs = costs(&self.vnodes, map, |it| it.mean);
+    /// shift of the load, so a plan that is made before it has settled would be reversed by the next one. No plan
+    /// involves a `lost` group, whose average decays.
+    fn steady_since(
+        &mut self,
+        mut costs: BTreeMap<GroupId, u64>,
+        lost: &BTreeSet<GroupId>,
+        now: Duration,
+    ) -> Duration {
+        costs.retain(|group, _| !lost.contains(group));
         let mean = costs.values().sum::<u64>() / costs.len().max(1) as u64;
         let drift_max = mean.max(GROUP_COST_MIN as u64) / STEADY_PART;
         let is_near = |(id, cost): (_, &u64)| {
@@ -328,18 +352,35 @@ mod tests {
     }
 
     #[test]
-    fn the_requests_of_a_silent_node_decay_and_its_sizes_stay() {
-        let (mut work, mut busy, hour) = (LoadTracker::default(), load(100.0), 6 * MEAN_OVER);
-        busy.vnodes[0].bytes = 500;
-        busy.keys.push(KeyLoad::default());
-        work.take(NodeId(1), &busy, Duration::ZERO);
-        work.decay_silent(|node| node == NodeId(2), Duration::ZERO);
-        assert_eq!(work.recorded_load(), busy);
-        work.decay_silent(|node| node == NodeId(1), hour);
-        let mut idle = load(0.0);
-        idle.vnodes[0].bytes = 500;
-        assert_eq!(work.recorded_load(), idle);
-        assert!(mean(&work).is_some_and(|mean| mean < 1.0));
+    fn a_silent_node_keeps_only_the_sizes_that_its_groups_still_own() {
+        for (group, owns, bytes) in [(0, false, 500), (3, true, 500), (3, false, 0)] {
+            let report = |reads, bytes| {
+                let mut report = load(reads);
+                (report.vnodes[0].group, report.vnodes[0].bytes) = (group, bytes);
+                report
+            };
+            let (mut work, mut busy) = (LoadTracker::default(), report(100.0, 500));
+            busy.keys.push(KeyLoad::default());
+            work.take(NodeId(1), &busy, Duration::ZERO);
+            work.decay_silent(&[NodeId(1)].into(), |_, _| owns, MEAN_OVER);
+            assert_eq!(work.recorded_load(), busy);
+            work.decay_silent(&[NodeId(2)].into(), |_, _| owns, 6 * MEAN_OVER);
+            assert_eq!(work.recorded_load(), report(0.0, bytes));
+            assert!(work.vnodes[&(Vnode(7), group)].mean.reads < 1.0);
+        }
+    }
+
+    #[test]
+    fn the_decay_of_a_lost_group_does_not_end_a_steady_load() {
+        let mut work = LoadTracker::default();
+        let mut since = |second_cost, lost: &[GroupId], seconds| {
+            let costs = [(GroupId(1), 1 << 20), (GroupId(2), second_cost)];
+            let (lost, now) = (lost.iter().copied().collect(), Duration::from_secs(seconds));
+            work.steady_since(costs.into(), &lost, now).as_secs()
+        };
+        assert_eq!(since(1 << 20, &[], 1), 1);
+        assert_eq!(since(0, &[GroupId(2)], 2), 1);
+        assert_eq!(since(0, &[], 3), 3);
     }
 
     #[test]
