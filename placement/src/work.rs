@@ -164,14 +164,7 @@ impl LoadTracker {
         limits: PlannerLimits,
         now: Duration,
     ) {
-        let owns = |vnode, group| {
-            let mut ranges = map
-                .splits()
-                .in_vnode(vnode)
-                .iter()
-                .flat_map(|it| &it.ranges);
-            map.owner(vnode) == group || ranges.any(|it| it.group == group)
-        };
+        let owns = |vnode, group| map.groups_of(vnode).contains(&group);
         self.decay_silent(&health.usable, owns, now);
         let load = |vnode| {
             let parts = self.vnodes.range((vnode, 0)..=(vnode, u32::MAX));

@@ -48,7 +48,7 @@ pub(super) fn load_by_group<'a>(
         let vnode = vnode_of(map, reported.vnode)?;
         let group = match reported.group {
             0 => map.owner(vnode).0,
-            group => *splits::groups_of(map, vnode).get(&group)?,
+            group => map.groups_of(vnode).get(&GroupId(group))?.0,
         };
         Some((vnode, group, *reported))
     })
@@ -83,7 +83,7 @@ pub(super) fn vnodes(
             group: map.owner(vnode).0,
             reads_per_s: sum.map(|load| rounded(load.reads)),
             split_groups: match map.splits().is_split(vnode) {
-                true => Vec::from_iter(splits::groups_of(map, vnode)),
+                true => map.groups_of(vnode).iter().map(|it| it.0).collect(),
                 false => Vec::new(),
             },
             vnode: vnode.0.into(),

@@ -1,7 +1,5 @@
 //! Split and pinned directories.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use caucus_access::SplitPointsError;
 use caucus_api::placement::operate::Operation;
@@ -275,14 +273,6 @@ fn visible_end<'k>(
         true => names.is_visible(&directory.prefix).then_some(end),
         false => names.visible(end),
     }
-}
-
-/// Returns the groups that own keys of a vnode.
-pub(super) fn groups_of(map: &ClusterMap, vnode: Vnode) -> BTreeSet<u32> {
-    let directories = map.splits().in_vnode(vnode).iter();
-    let ranges = directories.flat_map(|directory| &directory.ranges);
-    let groups = ranges.map(|range| range.group).chain([map.owner(vnode)]);
-    groups.map(|group| group.0).collect()
 }
 
 #[cfg(test)]

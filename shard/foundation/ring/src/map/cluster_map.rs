@@ -187,6 +187,14 @@ impl ClusterMap {
         owner.copied().unwrap_or(GroupId::PLACEMENT)
     }
 
+    /// Returns the groups that own keys of a vnode.
+    pub fn groups_of(&self, vnode: Vnode) -> BTreeSet<GroupId> {
+        let directories = self.splits().in_vnode(vnode).iter();
+        let ranges = directories.flat_map(|directory| &directory.ranges);
+        let groups = ranges.map(|range| range.group);
+        groups.chain([self.owner(vnode)]).collect()
+    }
+
     /// Returns a key's vnode and the group that owns it. [`GroupId::PLACEMENT`] means that no groups exist yet (see
     /// `has_owners`).
     pub fn locate(&self, key: &[u8]) -> (Vnode, GroupId) {
