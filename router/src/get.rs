@@ -60,7 +60,7 @@ impl Router {
             beside,
             ..shard::Get::default()
         });
-        let reply = self.send_get(&key, &body, Some(mode), at_least, deadline);
+        let reply = self.send_get(&key, &body, mode, at_least, deadline);
         let mut reply = reply.await?;
         let beside = match &mut reply.body {
             Some(ReplyBody::Found(found)) => found.beside.take(),
@@ -69,22 +69,22 @@ impl Router {
         Ok((read(reply)?, beside.map(|beside| *beside)))
     }
 
-    /// Sends a get of the latest state to the replica that `mode` selects, and to the leader if that replica fails. Without
-    /// a mode, the get goes to this node's replica or else to the leader, because another follower would be no closer.
+    /// Sends a get of the latest state to the replica that `mode` selects, and to the leader if that replica fails. A
+    /// global get goes to this node's replica or else to the leader, because another follower would be no closer.
     pub(crate) async fn send_get(
         &self,
         key: &Bytes,
         body: &RequestBody,
-        mode: Option<ReadMode>,
+        mode: ReadMode,
         at_least: Revision,
         deadline: Instant,
     ) -> Result<Reply, Error> {
         if let Some(table) = self.table() {
             let group = table.map().locate(key).1;
-            let mode = mode.unwrap_or_else(|| match table.has_local_replica(group) {
-                true => ReadMode::Local,
-                false => ReadMode::Leader,
-            });
+            let mode = match mode == ReadMode::Global && !table.has_local_replica(group) {
+                true => ReadMode::Leader,
+                false => mode,
+            };
             let read = self.read_locally((&table, group), body, mode, at_least, deadline);
             if let Some(reply) = read.await? {
                 return Ok(reply);

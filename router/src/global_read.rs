@@ -6,11 +6,12 @@
 //!                           └▶ last granted revision R ─────────┴▶ otherwise: read at or above R
 //! ```
 //!
-//! Each step takes one round trip if the node has a replica of the key's group.
+//! Each step takes one round trip if the node has a replica of the key's group. The read takes none if that replica has
+//! resolved R.
 
 use bytes::Bytes;
 use caucus_api::RequestBody;
-use caucus_api::shard::Get;
+use caucus_api::shard::{Get, ReadMode};
 use caucus_planted as planted;
 use caucus_ring::Revision;
 use caucus_sync::atomic::Ordering;
@@ -34,7 +35,7 @@ impl Router {
             ..Get::default()
         });
         let read_at_least = async |revision| {
-            let reply = self.send_get(&key, &body, None, revision, deadline);
+            let reply = self.send_get(&key, &body, ReadMode::Global, revision, deadline);
             crate::get::read(reply.await?)
         };
         let (predicted, query) = (self.predict_granted(), self.query_granted());

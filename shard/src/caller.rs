@@ -86,6 +86,12 @@ impl Caller {
         self.answer_as_of(revision, position, body);
     }
 
+    /// Returns the caller with a wrapped reply handle.
+    pub(crate) fn map_reply(mut self, wrap: impl FnOnce(ReplyTo) -> ReplyTo) -> Caller {
+        self.reply = wrap(self.reply);
+        self
+    }
+
     /// Delays the reply by the simulated time of the scan that starts now, and holds the scan's permit until then.
     pub(crate) fn after_simulated_scan(
         mut self,

@@ -11,7 +11,7 @@ caucus_metrics::table! {
     READS = describe_counter "caucus_shard_reads_total" in Count by "result";
     /// Reads that shared one leadership confirmation
     READ_ROUND = describe_histogram "caucus_shard_read_round_requests" in Count;
-    /// Reads that a follower served, and sequential reads
+    /// Reads that a follower served, or that needed no leadership confirmation
     LOCAL_READS = describe_counter "caucus_shard_local_reads_total" in Count;
     /// Reads that waited for a write of their key
     READ_WAITS = describe_counter "caucus_shard_read_waits_total" in Count;

@@ -164,7 +164,7 @@ impl Router {
                 sent_at,
                 took,
             }),
-            ReadMode::Local | ReadMode::Sequential => {
+            ReadMode::Local | ReadMode::Sequential | ReadMode::Global => {
                 group.record_served(node, self.age_ms(sent_at + took));
             }
         }

@@ -122,7 +122,7 @@ async fn the_operations_of_a_batch_share_the_budget() {
 async fn a_busy_follower_keeps_its_reads() {
     let (router, replica) = start(|request, now| match request.read_mode() {
         ReadMode::Leader => Ok(0),
-        ReadMode::Local | ReadMode::Sequential => busy(request, now),
+        ReadMode::Local | ReadMode::Sequential | ReadMode::Global => busy(request, now),
     });
     crowd(&router, ReadMode::Local).await;
     assert!((REPEATS..2 * REPEATS).contains(&replica.leader_attempts()));
@@ -135,7 +135,7 @@ async fn a_busy_follower_keeps_its_reads() {
 async fn a_failed_follower_loses_all_reads_after_one_timeout() {
     let (router, replica) = start(|request, _| match request.read_mode() {
         ReadMode::Leader => Ok(0),
-        ReadMode::Local | ReadMode::Sequential => Ok(NEVER_MS),
+        ReadMode::Local | ReadMode::Sequential | ReadMode::Global => Ok(NEVER_MS),
     });
     // A short timeout is no evidence of a failure.
     for _ in 0..2 {

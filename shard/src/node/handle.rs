@@ -21,6 +21,7 @@ use crate::node::space;
 use crate::read::{LocalReads, ReadJob, Reads};
 use crate::replica::LocalReplica;
 use crate::sequencer::contention::ContentionTable;
+use crate::throttle::Foreground;
 use crate::txn::TxnCoordinator;
 use crate::watch::FollowJob;
 use crate::write::job::{MarkedGrant, Step, WriteJob};
@@ -148,13 +149,19 @@ impl ReplicaHandle {
         if !is_latest || leadership.leader.is_none() || self.replica.group.is_corrupt() {
             return caller.fail(Failure::NotLeader { leader: None });
         }
-        let is_sequential = request.read_mode() == ReadMode::Sequential;
-        let leader_queue = self.read_lane(&request);
-        let Some(job) = read_job(request, deadline, caller) else {
+        let (mode, leader_queue) = (request.read_mode(), self.read_lane(&request));
+        let Some(mut job) = read_job(request, deadline, caller) else {
             return;
         };
-        if is_sequential && self.local_reads.has_reached(job.caller.at_least) {
+        if self.local_reads.needs_no_round(mode, &job.caller) {
+            if mode == ReadMode::Global && !leadership.here {
+                self.local_reads.unreported.add(&job.what);
+            }
             return self.reading.serve_local_state(job);
+        }
+        if mode == ReadMode::Global {
+            let timed = |reply| self.replica.throttle.timed(Foreground::PointRead, reply);
+            job.caller = job.caller.map_reply(timed);
         }
         match leadership.here {
             true => enqueue(leader_queue, job),

@@ -43,7 +43,7 @@ use crate::scans::Scans;
 use crate::sequencer::adaptive_timeout::{AdaptiveTimeout, BATCH_WAIT_MAX};
 use crate::sequencer::contention::ContentionTable;
 use crate::sequencer::{LockQueue, Sequencer, Sessions};
-use crate::throttle::{Foreground, Throttle};
+use crate::throttle::Throttle;
 use crate::txn::TxnCoordinator;
 use crate::watch::{FollowJob, WatchServer};
 use crate::write::queue::WriteQueue;
@@ -578,12 +578,7 @@ impl Shard {
 
 impl Groups for Shard {
     fn submit(&self, request: Request, reply: ReplyTo) {
-        let throttle = &self.inner.throttle;
-        let reply = match request.body {
-            Some(RequestBody::Write(_)) => throttle.timed(Foreground::Write, reply),
-            Some(RequestBody::Get(_)) => throttle.timed(Foreground::PointRead, reply),
-            _ => reply,
-        };
+        let reply = self.inner.throttle.timed_if_foreground(&request, reply);
         let caller = Caller::new(&request, reply);
         self.dispatch(request, caller);
     }

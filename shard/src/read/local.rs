@@ -8,44 +8,55 @@
 //! One message serves all waiting reads, and no data crosses the network. A follower that cannot keep up rejects its
 //! reads for a while, and the router sends them to the leader.
 //!
-//! A *sequential* read skips the round if the replica has reached the last revision that the reader has seen.
+//! Any replica skips the round if it has resolved the revision that the read requires. For a *sequential* read, that is the
+//! last revision that the reader has seen. For a *global* read, it is the last granted one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_api::shard::{Outcome, ReadIndex, Span};
+use caucus_api::shard::{Outcome, ReadIndex, ReadMode, Span};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_metrics::overload::RequestQueue;
 use caucus_planted as planted;
 use caucus_raft::Backing;
+use caucus_sync::Mutex;
+use futures::FutureExt;
+use futures::future::join;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, timeout_at};
 
+use super::follower_load::{self, UnreportedReads};
 use super::{ReadJob, ReadRequest, Reads, gather};
 use crate::caller::Caller;
 use crate::replica::LocalReplica;
 use crate::replica::inflight::{InFlightWait, Settled};
 
 /// The timeout for the leader's response.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that a follower has to apply the leader's entries. After it, the leader is likely to be faster.
 const CATCH_UP_MAX: Duration = Duration::from_millis(100);
 /// The time for which a follower rejects reads after a failed round.
 const BACKOFF: Duration = Duration::from_secs(1);
 /// A round with more bytes of keys waits for all in-flight writes instead of naming its keys.
-const KEY_BYTES_MAX: usize = 256 << 10;
+pub(super) const KEY_BYTES_MAX: usize = 256 << 10;
+/// The time for which global reads must require the same revision before the replica resolves it. Under more frequent
+/// writes, a resolution would cost more messages than it saves.
+const RESOLVE_AFTER: Duration = Duration::from_millis(10);
 
 /// The entry point of a follower's reads.
 pub(crate) struct LocalReads {
     /// The reads that wait for the next round.
     pub(crate) queue: mpsc::Sender<ReadJob>,
     reads: Arc<Reads>,
-    /// Admits one task that resolves a revision for sequential reads.
+    /// Admits one task that resolves a revision.
     resolving: Arc<Semaphore>,
+    /// The highest unresolved revision that a global read has required, and the arrival of the first such read.
+    wanted: Mutex<(u64, Instant)>,
+    pub(crate) unreported: Arc<UnreportedReads>,
 }
 
 impl LocalReads {
-    /// Returns the entry point, and the task that runs the rounds.
+    /// Returns the entry point, and the task that runs the rounds and the load reports.
     pub(crate) fn new(
         reads: &Arc<Reads>,
         capacity: usize,
@@ -55,16 +66,44 @@ impl LocalReads {
             queue,
             reads: reads.clone(),
             resolving: Arc::new(Semaphore::new(1)),
+            wanted: Mutex::new((0, Instant::now())),
+            unreported: Arc::default(),
         };
-        (local_reads, reads.clone().run_rounds(jobs))
+        let reports = local_reads.unreported.clone().report(reads.clone());
+        let tasks = join(reads.clone().run_rounds(jobs), reports);
+        (local_reads, tasks.map(drop))
     }
 
-    /// Whether this replica has applied everything up to a granted revision. If not, it resolves the revision in the
-    /// background, because the revision may belong to another group and would never appear in this log.
-    pub(crate) fn has_reached(&self, revision: u64) -> bool {
-        if self.reads.has_all_to(revision) {
-            return true;
+    /// Whether the state that this replica has applied suffices for a read. If not, the replica prepares for later reads.
+    pub(crate) fn needs_no_round(&self, mode: ReadMode, caller: &Caller) -> bool {
+        let (replica, revision) = (&self.reads.replica, caller.at_least);
+        let view = replica.published.view();
+        let is_resolved = view.resolved >= revision;
+        match mode {
+            ReadMode::Leader | ReadMode::Local => {}
+            ReadMode::Sequential if is_resolved => return true,
+            // A new copy can replace the records at a resolved revision.
+            ReadMode::Global if view.is_following => {}
+            ReadMode::Global if is_resolved || planted::is(planted::GLOBAL_READ_UNRESOLVED) => {
+                return !replica.throttle.needs_sample(caller.arrived);
+            }
+            ReadMode::Global if !self.is_lasting(revision, caller.arrived) => {}
+            ReadMode::Sequential | ReadMode::Global => self.resolve(revision),
         }
+        false
+    }
+
+    /// Whether global reads have required this revision, and no higher one, for [`RESOLVE_AFTER`].
+    fn is_lasting(&self, revision: u64, now: Instant) -> bool {
+        let mut wanted = self.wanted.lock().expect("the mutex is not poisoned");
+        if revision > wanted.0 {
+            *wanted = (revision, now);
+        }
+        revision == wanted.0 && now >= wanted.1 + RESOLVE_AFTER
+    }
+
+    /// Resolves a granted revision in the background: it may belong to another group, and then never appears in this log.
+    fn resolve(&self, revision: u64) {
         if let Ok(permit) = self.resolving.clone().try_acquire_owned() {
             let reads = self.reads.clone();
             tokio::spawn(async move {
@@ -73,7 +112,6 @@ impl LocalReads {
                 drop(permit);
             });
         }
-        false
     }
 }
 
@@ -105,13 +143,7 @@ impl Reads {
 
     /// Builds the request of a round. The vote is read now, after all of its reads have arrived.
     fn read_index_request(&self, jobs: &[ReadJob]) -> ReadIndex {
-        let backing = self.replica.group.backing();
-        let mut request = ReadIndex {
-            applied: self.replica.published.view().applied.index,
-            backing_term: backing.map_or(0, |backing| backing.term),
-            backing_replica: backing.map_or(0, |backing| backing.replica),
-            ..ReadIndex::default()
-        };
+        let mut request = self.backed_read_index();
         let mut bytes = 0;
         for job in jobs {
             let keys = match &job.what {
@@ -136,6 +168,17 @@ impl Reads {
             (request.keys, request.ranges) = (Vec::new(), vec![Span::default()]);
         }
         request
+    }
+
+    /// Returns a request without keys. Its vote saves the leader a confirmation round.
+    pub(super) fn backed_read_index(&self) -> ReadIndex {
+        let backing = self.replica.group.backing();
+        ReadIndex {
+            applied: self.replica.published.view().applied.index,
+            backing_term: backing.map_or(0, |backing| backing.term),
+            backing_replica: backing.map_or(0, |backing| backing.replica),
+            ..ReadIndex::default()
+        }
     }
 
     async fn catch_up(&self, request: ReadIndex) -> Result<(), Failure> {
@@ -172,26 +215,12 @@ pub(crate) async fn read_index(
     if let Err(failure) = confirmed.unwrap_or(Err(Failure::Deadline { unknown: false })) {
         return caller.fail(failure);
     }
-    count_reads(&replica, &request);
+    follower_load::count_reads(&replica, &request);
     let position = replica.published.view().position();
     if position.index > request.applied {
         replica.group.announce_commit(position.index);
     }
     caller.answer_at(Some(position), ReplyBody::Outcome(Outcome::default()), 0);
-}
-
-/// Counts a follower's point reads toward the group's load, which only the leader reports.
-fn count_reads(replica: &LocalReplica, request: &ReadIndex) {
-    let scope = replica.published.view().scope.clone();
-    let Some(routing) = &scope.routing else {
-        return;
-    };
-    for key in &request.keys {
-        let vnode = routing.vnode(key);
-        if scope.owned.contains(vnode, key) {
-            replica.published.load().read(vnode, key);
-        }
-    }
 }
 
 async fn confirm(replica: &LocalReplica, request: &ReadIndex) -> Result<(), Failure> {

@@ -10,6 +10,7 @@
 mod admission;
 pub(crate) mod barrier;
 mod evaluation;
+mod follower_load;
 mod listing;
 mod local;
 mod metered;

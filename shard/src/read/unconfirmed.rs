@@ -89,7 +89,7 @@ impl Reads {
         });
     }
 
-    pub(super) fn has_all_to(&self, revision: u64) -> bool {
+    fn has_all_to(&self, revision: u64) -> bool {
         self.replica.published.view().resolved >= revision
     }
 

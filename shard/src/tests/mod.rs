@@ -3,6 +3,7 @@
 
 mod deadlines;
 mod deferred_reads;
+mod global_reads;
 mod idempotency_keys;
 mod impossible;
 mod ingest;

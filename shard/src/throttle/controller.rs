@@ -112,6 +112,12 @@ impl ShareController {
         self.last_background = Some(now);
     }
 
+    /// Whether the controller needs another latency: continuously during background work, and otherwise once per interval.
+    pub(super) fn needs_sample(&self, now: Instant) -> bool {
+        is_recent(self.last_background, BACKGROUND_WINDOW, now)
+            || !is_recent(self.last_observation, BACKOFF_INTERVAL, now)
+    }
+
     /// Records the latency of a request that has just ended. Returns whether background work must back off.
     pub(super) fn observe(&mut self, kind: Foreground, latency: Duration, now: Instant) -> bool {
         self.note_request(now);
@@ -122,7 +128,12 @@ impl ShareController {
         };
         // Background work may never pause, so the first request counts in any case.
         if usual.0.is_none() || !is_recent(self.last_background, BACKGROUND_WINDOW, now) {
-            usual.add(latency);
+            // Samples of reads can be so rare that one outlier would raise the limit for half a minute.
+            let is_capped = kind == Foreground::PointRead && usual.0.is_some();
+            usual.add(match is_capped {
+                true => latency.min(usual.limit()),
+                false => latency,
+            });
             return false;
         }
         if latency <= usual.limit() {

@@ -14,7 +14,8 @@ mod tests;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use caucus_api::ReplyTo;
+use caucus_api::shard::{ReadMode, Request};
+use caucus_api::{ReplyTo, RequestBody};
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
@@ -40,6 +41,21 @@ impl Throttle {
         })
     }
 
+    /// Applies [`Self::timed`] to a write or a get.
+    pub(crate) fn timed_if_foreground(
+        self: &Arc<Self>,
+        request: &Request,
+        reply: ReplyTo,
+    ) -> ReplyTo {
+        match request.body {
+            Some(RequestBody::Write(_)) => self.timed(Foreground::Write, reply),
+            // A global get is timed later, and only if it joins a round.
+            Some(RequestBody::Get(_)) if request.read_mode() == ReadMode::Global => reply,
+            Some(RequestBody::Get(_)) => self.timed(Foreground::PointRead, reply),
+            _ => reply,
+        }
+    }
+
     /// Notes the arrival of a foreground request. Returns its reply handle, which may also report the latency.
     pub(crate) fn timed(self: &Arc<Self>, kind: Foreground, reply: ReplyTo) -> ReplyTo {
         if self.is_timing.load(Ordering::Relaxed) || self.is_timing.swap(true, Ordering::Relaxed) {
@@ -54,6 +70,11 @@ impl Throttle {
             drop(timer);
             reply(response);
         })
+    }
+
+    /// Whether a get must be queued and timed although it could be served at once, which would reveal no delay.
+    pub(crate) fn needs_sample(&self, now: Instant) -> bool {
+        !self.is_timing.load(Ordering::Relaxed) && self.lock().needs_sample(now)
     }
 
     /// Records the highest revision of a replica. An increase reveals writes that a follower applies.

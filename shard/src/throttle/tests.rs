@@ -108,6 +108,25 @@ fn later_work_starts_with_the_initial_share_and_a_new_usual_latency() {
     assert_eq!(node.run(Foreground::Write, 300, |_| 50.0), 1.0);
 }
 
+#[test]
+fn one_slow_read_hides_no_later_delay_but_lasting_slowness_becomes_usual() {
+    for (slow_reads, share) in [(1, 0.25), (100, 1.0)] {
+        let mut node = ModelledNode::with_usual_ms(2);
+        (0..100).for_each(|_| node.serve(Foreground::PointRead, MS));
+        (0..slow_reads).for_each(|_| node.serve(Foreground::PointRead, 1000 * MS));
+        assert_eq!(node.run(Foreground::PointRead, 300, |_| 20.0), share);
+    }
+}
+
+#[test]
+fn samples_are_rare_except_during_background_work() {
+    let mut node = ModelledNode::with_usual_ms(2);
+    assert!(!node.controller.needs_sample(node.now + 99 * MS));
+    assert!(node.controller.needs_sample(node.now + 100 * MS));
+    node.controller.note_background(node.now);
+    assert!(node.controller.needs_sample(node.now));
+}
+
 fn request(throttle: &Arc<Throttle>) -> ReplyTo {
     throttle.timed(Foreground::Write, Box::new(drop))
 }

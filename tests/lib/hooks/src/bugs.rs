@@ -175,6 +175,8 @@ bugs! {
     READ_INDEX_PASSES_WRITES = "read-index-passes-writes", breaks [4], seen by ["replay"];
     /// A read that overlaps the oracle request is returned, although the oracle has granted more than was predicted.
     PREDICTION_NOT_CHECKED = "prediction-not-checked", breaks [4], seen by ["plain"];
+    /// A replica serves a global read without a round, although it has not resolved the last granted revision.
+    GLOBAL_READ_UNRESOLVED = "global-read-unresolved", breaks [4], seen by ["replay", "windows"];
     /// A cached record is not invalidated when it changes.
     KNOWN_RECORD_KEPT = "known-record-kept", breaks [4], seen by ["replay"];
     /// A read at a revision does not wait for outstanding grants below it.

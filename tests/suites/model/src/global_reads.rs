@@ -3,6 +3,7 @@
 //! Two writes take revisions 1 and 2, from either of two oracle terms, and one of them changes the key. The response must
 //! have a revision at or above all that were granted before the read arrived, and must reflect the key's write if its
 //! revision is covered. The read of the group is one step, which waits for the write if that is in flight (models B and U).
+//! A replica may instead read its own state, which is certain to contain the write only up to its resolved revision.
 
 use crate::case::Expected::{Fails, Holds};
 use crate::case::{ModelCase, cases};
@@ -23,6 +24,8 @@ struct GlobalReads {
     checks_revision: bool,
     /// Whether the response reports the predicted revision, rather than the oracle's.
     reports_prediction: bool,
+    /// Whether a read without a round needs a replica that has resolved the prediction.
+    checks_resolved: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, Hash)]
@@ -34,6 +37,8 @@ struct GlobalReadState {
     written_at: Option<u8>,
     /// The highest revision that the reader's router has seen.
     seen: u8,
+    /// The resolved revision of the reader's replica.
+    resolved: u8,
     /// The last granted revision when the read arrived, and the prediction.
     arrived: Option<(u8, u8)>,
     /// The oracle's response: the revision, and whether it is from the first term.
@@ -75,6 +80,12 @@ impl TransitionSystem for GlobalReads {
         step(has_arrived && s.read.is_none(), "read", &|it| {
             it.read = Some(s.written_at.is_some());
         });
+        step(s.resolved < s.granted, "resolve", &|it| it.resolved += 1);
+        let suffices = |(_, predicted)| s.resolved >= predicted || !self.checks_resolved;
+        let skips_round = s.arrived.is_some_and(suffices) && s.read.is_none();
+        step(skips_round, "read without a round", &|it| {
+            it.read = Some(s.written_at.is_some_and(|at| at <= s.resolved));
+        });
     }
 
     fn violation(&self, s: &GlobalReadState) -> Option<&'static str> {
@@ -114,6 +125,7 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         checks_term: true,
         checks_revision: true,
         reports_prediction: true,
+        checks_resolved: true,
     };
     cases! {
         "V correct: the router predicts the revision": Holds, correct;
@@ -121,5 +133,6 @@ pub(crate) fn cases() -> Vec<ModelCase> {
         "V wrong: the prediction is not checked": Fails(OLD), correct, checks_revision = false;
         "V wrong: the local oracle's term is not checked": Fails(OLD), correct, is_on_oracle = true, checks_term = false;
         "V wrong: an overlapped read reports the oracle's revision": Fails(MISSED), correct, checks_revision = false, reports_prediction = false;
+        "V wrong: a replica skips the round below the prediction": Fails(MISSED), correct, checks_resolved = false;
     }
 }
