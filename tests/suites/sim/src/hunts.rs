@@ -35,6 +35,7 @@ const NEEDS: &[(Bug, SimFaultKind)] = &[
     (planted::PARTS_BY_OTHER_RULES, SimFaultKind::SlowDisk),
     (planted::BACKED_BY_TOO_FEW, SimFaultKind::OracleMinority),
     (planted::BACKED_IN_ANY_TERM, SimFaultKind::DelayedStepDown),
+    (planted::GLOBAL_READ_UNRESOLVED, SimFaultKind::SlowLinks),
     (planted::EARLY_GRANT_PASSES_READS, SimFaultKind::SlowLinks),
     (planted::EARLY_GRANT_BELOW_RESOLVED, SimFaultKind::SlowLinks),
     (

@@ -25,6 +25,8 @@ const PREFIX: &str = "/p/";
 const LIMIT: usize = 10_000;
 const WRITER_BURST: usize = 6;
 const WRITER_PAUSE_MS_MAX: u64 = 2000;
+const READER_BURST: usize = 6;
+const READER_PAUSE_MS_MAX: u64 = 4000;
 
 /// Runs the plain workload. If `reads` is set, the client only reads single keys.
 pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64, reads: bool) {
@@ -33,14 +35,14 @@ pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64, reads: 
     let mut seen = 0;
     while !scene.recorder.is_over() {
         match random.u8(0..8) {
-            _ if reads => get(&scene, &router, &register(&scene.plan, &mut random)).await,
+            _ if reads => get(&scene, &router, &register(&scene.plan, &mut random), false).await,
             0 if random.bool() => list(&scene, &router, None).await,
             0 => list(&scene, &router, Some(&mut seen)).await,
             1 => {
                 let key = register(&scene.plan, &mut random);
                 write(&scene, &router, &key, random.u8(0..4) == 0).await;
             }
-            _ => get(&scene, &router, &register(&scene.plan, &mut random)).await,
+            _ => get(&scene, &router, &register(&scene.plan, &mut random), false).await,
         }
         let pause = random.u64(0..scene.plan.think_max);
         sleep(Duration::from_millis(pause)).await;
@@ -59,18 +61,29 @@ pub(crate) async fn play_writer(scene: Arc<Scene>, router: Router, number: u64) 
     }
 }
 
+/// Only reads single keys globally, in bursts: a node's own replica serves such reads without a round, except for the first.
+pub(crate) async fn play_global_reader(scene: Arc<Scene>, router: Router, number: u64) {
+    let mut random = fastrand::Rng::with_seed(scene.plan.seed.rotate_left(11) ^ number);
+    while !scene.recorder.is_over() {
+        for _ in 0..READER_BURST {
+            get(&scene, &router, &register(&scene.plan, &mut random), true).await;
+        }
+        sleep(Duration::from_millis(random.u64(0..READER_PAUSE_MS_MAX))).await;
+    }
+}
+
 /// Reads one key, half of the time from any replica. The response must be the state at its revision.
-async fn get(scene: &Scene, router: &Router, key: &str) {
+async fn get(scene: &Scene, router: &Router, key: &str, is_global: bool) {
     let process = scene.recorder.process();
     let by = Process::Client(process);
     let step = |value| json!([["r", key, value]]);
     let begin = line(Type::Invoke, by, "txn", step(Value::Null));
     scene.recorder.write(begin.clone());
     let bytes = Bytes::copy_from_slice(key.as_bytes());
-    let read = if process.is_multiple_of(2) {
-        router.get(bytes, false, Revision(0), deadline()).await
-    } else if process % 4 == 1 {
+    let read = if is_global || process % 4 == 1 {
         get_global(scene, router, bytes).await
+    } else if process.is_multiple_of(2) {
+        router.get(bytes, false, Revision(0), deadline()).await
     } else {
         let keys = (bytes, Bytes::new());
         let read = router.get_with_sibling(keys, ReadMode::Local, Revision(0), deadline());

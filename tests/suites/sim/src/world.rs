@@ -68,7 +68,7 @@ impl SimWorld {
             let is_last = id + 1 == count;
             let program: Program = match id < plan.nodes {
                 true if has(SimFaultKind::StaleOracle) || has(SimFaultKind::SlowLinks) => {
-                    node_writers(&scene, id)
+                    node_clients(&scene, id)
                 }
                 true => Arc::new(|_| ()),
                 false if plan.has_quiet && is_last => quiet_front(&scene, id),
@@ -162,8 +162,9 @@ impl SimWorld {
     }
 }
 
-/// Returns the workload of a node. Only the routers of placement voters attach early grants to writes.
-fn node_writers(scene: &Arc<Scene>, id: HostId) -> Program {
+/// Returns the workload of a node. Only the routers of placement voters attach early grants to writes, and only
+/// the routers of nodes have replicas of their own.
+fn node_clients(scene: &Arc<Scene>, id: HostId) -> Program {
     let scene = scene.clone();
     Arc::new(move |ProcessHandles { router, .. }: &ProcessHandles| {
         tokio::spawn(plain::play_writer(scene.clone(), router.clone(), id as u64));
@@ -174,6 +175,12 @@ fn node_writers(scene: &Arc<Scene>, id: HostId) -> Program {
                 scene,
                 router,
                 id as u64 + 1,
+            ));
+        } else {
+            tokio::spawn(plain::play_global_reader(
+                scene.clone(),
+                router.clone(),
+                id as u64,
             ));
         }
     })
