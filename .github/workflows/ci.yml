@@ -23,7 +23,7 @@ jobs:
     # The scripts install Debian packages. The disk tests mount file systems and trace processes. The full tier also needs loop
     # devices, which the kernel creates in the host's /dev.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: >-
         --init --cap-add SYS_ADMIN --cap-add SYS_PTRACE --security-opt apparmor=unconfined
         ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag')

@@ -41,7 +41,7 @@ jobs:
     timeout-minutes: 300
     # The image determines the oldest C library that the binary supports. The installation test creates namespaces.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --init --cap-add SYS_ADMIN --cap-add NET_ADMIN --security-opt apparmor=unconfined
     steps:
       - uses: actions/checkout@v4

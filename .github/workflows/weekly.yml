@@ -34,7 +34,7 @@ jobs:
     # The tests mount file systems, trace processes and create network namespaces. Only `full-disk` needs loop devices, which
     # the kernel creates in the host's /dev.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: >-
         --init --cap-add SYS_ADMIN --cap-add SYS_PTRACE --cap-add NET_ADMIN --security-opt apparmor=unconfined
         ${{ matrix.job == 'full-disk' && '--privileged --volume /dev:/dev' || '' }}

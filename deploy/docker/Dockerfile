@@ -1,6 +1,6 @@
 # syntax=docker/dockerfile:1
 # Run from the repository root: docker build -f deploy/docker/Dockerfile -t caucus .
-FROM rust:1.95.0-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 # `--build-arg options=--quick` halves the build time and produces a slower binary.
 ARG options=
 # `--build-arg SOURCE_COMMIT=$(git rev-parse HEAD)` records the commit, because the build context has no Git directory.

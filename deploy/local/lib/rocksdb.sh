@@ -108,15 +108,18 @@ flags+=(
 built_by=$("${compiler[@]}" -dumpfullversion)
 cache=${2:-${XDG_CACHE_HOME:-$HOME/.cache}/caucus}
 profile_flags=() runtime=()
+# The library includes the compiler's C++ runtime, because a server's libstdc++ can be older than the compiler.
+cxx_runtime=$("${compiler[@]}" -print-file-name=libstdc++.a)
+[ ! -f "$cxx_runtime" ] || runtime=("$cxx_runtime")
 case $variant in
 instrumented)
     profile_flags=("-fprofile-generate=$cache/counts")
-    runtime=("$("${compiler[@]}" -print-file-name=libgcov.a)")
+    runtime+=("$("${compiler[@]}" -print-file-name=libgcov.a)")
     ;;
 # Threads update the counters without synchronization. Code that the training did not run is optimized as usual.
 guided) profile_flags=("-fprofile-use=$cache" -fprofile-correction -fprofile-partial-training) ;;
 esac
-inputs=("$built_by" "${flags[@]}" "${profile_flags[@]}" "${hot_files[@]}" "${cold_files[@]}" "${unused_files[@]}")
+inputs=("$built_by" "${runtime[@]}" "${flags[@]}" "${profile_flags[@]}" "${hot_files[@]}" "${cold_files[@]}" "${unused_files[@]}")
 name=rocksdb-$version-$target-$(printf '%s\n' "${inputs[@]}" | sha256sum | cut -c1-12)
 if [ -e "$cache/$name/librocksdb.a" ]; then
     echo "$cache/$name"

@@ -311,8 +311,10 @@ impl Catalog {
             pending: PendingChanges {
                 next_replica: cluster.next_replica,
                 next_group: cluster.next_group,
-                replication: Some(cluster.settings.replication)
-                    .filter(|_| cluster.pending.supports(FormatLevel::HoldsAndFollowing)),
+                replication: cluster
+                    .pending
+                    .supports(FormatLevel::HoldsAndFollowing)
+                    .then_some(cluster.settings.replication),
                 rules,
                 ..cluster.pending.clone()
             },

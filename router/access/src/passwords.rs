@@ -5,8 +5,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, MutexGuard};
 
-use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
-use argon2::{Argon2, Params};
+use argon2::{Argon2, Params, PasswordHash, PasswordHasher as _, PasswordVerifier as _};
 use aws_lc_rs::{hmac, rand};
 use caucus_accounts::Accounts;
 use caucus_metrics::overload::{RequestQueue, ShedCause};
@@ -75,8 +74,7 @@ impl Passwords {
         self.compute(move || {
             let mut salt = [0; 16];
             rand::fill(&mut salt).expect("failed to get random bytes from the operating system");
-            let salt = SaltString::encode_b64(&salt).expect("the salt has a valid length");
-            let hash = Argon2::default().hash_password(password.as_bytes(), &salt);
+            let hash = Argon2::default().hash_password_with_salt(password.as_bytes(), &salt);
             hash.expect("the default Argon2 parameters are valid")
                 .to_string()
         })
@@ -240,10 +238,8 @@ fn verify(hash: &str, password: &str) -> bool {
     if hash.starts_with("$2") {
         return bcrypt::verify(password, hash).unwrap_or(false);
     }
-    PasswordHash::new(hash).is_ok_and(|hash| {
-        let checked = Argon2::default().verify_password(password.as_bytes(), &hash);
-        checked.is_ok()
-    })
+    let checked = Argon2::default().verify_password(password.as_bytes(), hash);
+    checked.is_ok()
 }
 
 fn mark(accounts: &Accounts, name: &str, password: &str) -> [u8; 32] {

@@ -83,7 +83,7 @@ impl ParsedHint<'_> {
                 (1..=HOST_BYTES_MAX).contains(&host.len()) && host.bytes().all(is_plain)
             }
         };
-        Some((host, port.parse().ok()?)).filter(|_| is_valid)
+        is_valid.then_some((host, port.parse().ok()?))
     }
 }
 

@@ -33,7 +33,7 @@ struct CommitQueue {
     /// The highest revision that was evicted.
     evicted: u64,
     /// The attempt, the revision and the path of each commit.
-    commits: VecDeque<(u64, u64, SmallVec<[bool; 8]>)>,
+    commits: VecDeque<(u64, u64, SmallVec<bool, 8>)>,
 }
 
 impl RecentCommits {
@@ -57,7 +57,7 @@ impl RecentCommits {
             {
                 queue.evicted = queue.evicted.max(evicted);
             }
-            let commit = (prepare.attempt, revision, SmallVec::from_slice(path));
+            let commit = (prepare.attempt, revision, SmallVec::from(path));
             queue.commits.push_back(commit);
         }
     }

@@ -321,11 +321,11 @@ pub(super) fn attribute_bytes(record: &Record) -> usize {
 pub fn hash(key: &[u8], record: &[u8]) -> u128 {
     // Copying a small record costs less than setting up a streaming hasher.
     if key.len() + record.len() <= COPIED_BYTES_MAX {
-        let mut joined = SmallVec::<[u8; 512]>::new();
+        let mut joined = SmallVec::<u8, 512>::new();
         joined.reserve_exact(size_of::<u32>() + key.len() + record.len());
-        joined.extend_from_slice(&(key.len() as u32).to_le_bytes());
-        joined.extend_from_slice(key);
-        joined.extend_from_slice(record);
+        joined.extend_from_slice_copy(&(key.len() as u32).to_le_bytes());
+        joined.extend_from_slice_copy(key);
+        joined.extend_from_slice_copy(record);
         return xxh3_128(&joined);
     }
     hash_parts(key, &[record])

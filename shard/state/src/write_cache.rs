@@ -50,7 +50,7 @@ pub(super) struct CachedRecord {
 }
 
 /// A short key lies in its table entry, which saves a CPU cache miss per lookup.
-type CachedKey = SmallVec<[u8; 23]>;
+type CachedKey = SmallVec<u8, 23>;
 
 #[derive(Default)]
 struct Generation {
@@ -147,7 +147,7 @@ impl WriteCache {
         let key = match self.old.remove(key) {
             Some((key, _)) => key,
             // Copy, because the slice would pin the much larger request buffer.
-            None => CachedKey::from_slice(key),
+            None => CachedKey::from(key),
         };
         self.insert(key, known);
     }

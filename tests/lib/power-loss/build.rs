@@ -13,7 +13,7 @@ fn main() {
     let mut build = cc::Build::new();
     let mut command: Command = build.cargo_metadata(false).get_compiler().to_command();
     // Fortified headers would rename some of the intercepted functions.
-    command.args(["-std=gnu11", "-O2", "-Wall", "-Werror", "-U_FORTIFY_SOURCE"]);
+    command.args(["-std=gnu23", "-O2", "-Wall", "-Werror", "-U_FORTIFY_SOURCE"]);
     command
         .args(["-shared", "-fPIC", SOURCE, "-ldl", "-o"])
         .arg(&out);

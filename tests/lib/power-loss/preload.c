@@ -36,7 +36,7 @@
 // The race is benign: concurrent lookups find the same symbol.
 #define REAL(name)                                     \
     ({                                                 \
-        static __typeof__(&name) found;                \
+        static typeof(&name) found;                \
         if (!found) found = dlsym(RTLD_NEXT, #name);   \
         found;                                         \
     })
@@ -47,7 +47,7 @@ static int log_fd = -1;
 static long dies_at;
 static atomic_long moments, saved_files;
 
-__attribute__((constructor)) static void begin(void) {
+[[gnu::constructor]] static void begin(void) {
     dir = getenv("POWER_LOSS_DIR");
     log_path = getenv("POWER_LOSS_LOG");
     lie = getenv("POWER_LOSS_LIE");
@@ -59,7 +59,7 @@ __attribute__((constructor)) static void begin(void) {
     if (log_fd < 0) abort();
 }
 
-__attribute__((format(printf, 1, 2))) static void note(const char *format, ...) {
+[[gnu::format(printf, 1, 2)]] static void note(const char *format, ...) {
     char line[3 * PATH_MAX];
     int error = errno;
     va_list arguments;

@@ -6,7 +6,6 @@
 #include <fcntl.h>
 #include <signal.h>
 #include <stdarg.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
@@ -20,7 +19,7 @@
 #define REAL(name) ({ \
     static void *_Atomic found; \
     if (!found) found = dlsym(RTLD_NEXT, #name); \
-    (__typeof__(&name))found; \
+    (typeof(&name))found; \
 })
 
 static _Atomic int64_t *second;
@@ -29,15 +28,15 @@ static const char *root;
 
 static void *shared(const char *variable, size_t bytes) {
     const char *path = getenv(variable);
-    if (!path) return NULL;
+    if (!path) return nullptr;
     int file = open(path, O_RDWR);
-    void *memory = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    void *memory = mmap(nullptr, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     if (memory == MAP_FAILED) abort();
     close(file);
     return memory;
 }
 
-__attribute__((constructor)) static void start(void) {
+[[gnu::constructor]] static void start(void) {
     root = getenv("PRELOAD_ROOT");
     second = shared("PRELOAD_CLOCK", sizeof *second);
     steps = shared("PRELOAD_STEPS", sizeof *steps);
@@ -71,7 +70,7 @@ int open64(const char *path, int flags, ...) {
     return file_step(path, (flags & O_ACCMODE) != O_RDONLY) ? -1 : REAL(open64)(path, flags, mode);
 }
 
-DIR *opendir(const char *path) { return file_step(path, false) ? NULL : REAL(opendir)(path); }
+DIR *opendir(const char *path) { return file_step(path, false) ? nullptr : REAL(opendir)(path); }
 int rename(const char *from, const char *to) { return file_step(to, true) ? -1 : REAL(rename)(from, to); }
 int unlink(const char *path) { return file_step(path, true) ? -1 : REAL(unlink)(path); }
 int rmdir(const char *path) { return file_step(path, true) ? -1 : REAL(rmdir)(path); }

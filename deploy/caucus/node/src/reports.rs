@@ -29,7 +29,7 @@ use crate::{Serving, catch_up};
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// Every this many reports include the load statistics.
-const LOAD_EVERY: u32 = 10;
+const LOAD_EVERY: u64 = 10;
 /// Without a response for this long, the placement group counts as unavailable. An ordinary election is shorter.
 const PLACEMENT_LOST_AFTER: Duration = Duration::from_millis(1900);
 /// Without a response for this long, the node is not ready.
@@ -71,7 +71,7 @@ impl Reporter {
         let mut tick = tokio::time::interval(REPORT_EVERY);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut counted, mut delivered) = (Instant::now(), Instant::now());
-        for number in 1_u32.. {
+        for number in 1..=u64::MAX {
             tick.tick().await;
             self.overload().push((context.hooks.take_overload_sample)());
             let stats = context.engine.recent_stats();

@@ -146,7 +146,7 @@ impl AdmissionGate {
         };
         if let Ok(credit) = state
             .credit
-            .fetch_update(Relaxed, Relaxed, |it| it.checked_sub(1))
+            .try_update(Relaxed, Relaxed, |it| it.checked_sub(1))
         {
             let (slot, others) = state.slots.acquire();
             permit.slot = Some(slot);

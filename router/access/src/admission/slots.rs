@@ -39,7 +39,7 @@ impl InFlightSlots {
         let decrement = |value: u64| ((value >> 32) as u32 == generation).then(|| value - 1);
         _ = self
             .counter(generation)
-            .fetch_update(Relaxed, Relaxed, decrement);
+            .try_update(Relaxed, Relaxed, decrement);
     }
 
     /// Replaces the oldest generation. Only the granter calls this.

@@ -17,7 +17,7 @@ impl Overdue {
     /// Starts the count, unless it is running.
     pub(crate) fn expect(&self) {
         let start = |state: u32| (state & TICKS == 0).then_some(state | 1);
-        _ = self.0.fetch_update(Relaxed, Relaxed, start);
+        _ = self.0.try_update(Relaxed, Relaxed, start);
     }
 
     /// Records the event. Loads before storing, because all cores share this cache line.
@@ -30,7 +30,7 @@ impl Overdue {
     /// Stops the count without recording the event.
     pub(crate) fn cancel(&self) {
         let stop = |state: u32| Some(state & IS_SILENT);
-        _ = self.0.fetch_update(Relaxed, Relaxed, stop);
+        _ = self.0.try_update(Relaxed, Relaxed, stop);
     }
 
     pub(crate) fn is_silent(&self) -> bool {
@@ -44,7 +44,7 @@ impl Overdue {
             SILENT_TICKS => Some((state + 1) | IS_SILENT),
             _ => Some(state + 1),
         };
-        let (Ok(before) | Err(before)) = self.0.fetch_update(Relaxed, Relaxed, next);
+        let (Ok(before) | Err(before)) = self.0.try_update(Relaxed, Relaxed, next);
         before & TICKS
     }
 }

@@ -1,6 +1,7 @@
 //! A set of vnodes: small for one vnode, a bitmap for many.
 
 use std::fmt;
+use std::iter::repeat_n;
 
 use smallvec::SmallVec;
 
@@ -9,7 +10,7 @@ use crate::{VNODES_MAX, Vnode};
 const WORD_BITS: usize = 64;
 const PACKED_BYTES_MAX: usize = VNODES_MAX as usize / 8;
 
-type Words = SmallVec<[u64; 1]>;
+type Words = SmallVec<u64, 1>;
 
 /// A set of vnodes.
 ///
@@ -42,14 +43,14 @@ impl VnodeSet {
         let (word, bit) = place(vnode);
         VnodeSet {
             first: word,
-            words: Words::from_buf([bit]),
+            words: Words::from([bit]),
         }
     }
 
     /// Returns the set of all vnodes of a ring of size `vnodes`.
     pub fn full(vnodes: u32) -> VnodeSet {
         let vnodes = vnodes.min(VNODES_MAX) as usize;
-        let mut words = Words::from_elem(u64::MAX, vnodes / WORD_BITS);
+        let mut words = Words::from_iter(repeat_n(u64::MAX, vnodes / WORD_BITS));
         if !vnodes.is_multiple_of(WORD_BITS) {
             words.push((1 << (vnodes % WORD_BITS)) - 1);
         }
@@ -143,7 +144,7 @@ impl VnodeSet {
     /// leading or trailing zero bytes. The empty set takes no bytes, and one vnode takes three. Equal sets have equal
     /// encodings. The format must never change.
     pub fn to_packed(&self) -> Vec<u8> {
-        let bytes: SmallVec<[u8; 16]> = self
+        let bytes: SmallVec<u8, 16> = self
             .words
             .iter()
             .flat_map(|word| word.to_le_bytes())
@@ -175,7 +176,7 @@ impl VnodeSet {
             return Err(invalid);
         }
         let first = offset / 8;
-        let mut words = Words::from_elem(0, (offset + bitmap.len()).div_ceil(8) - first);
+        let mut words = Words::from_iter(repeat_n(0, (offset + bitmap.len()).div_ceil(8) - first));
         for (index, byte) in bitmap.iter().enumerate() {
             let at = offset + index;
             words[at / 8 - first] |= u64::from(*byte) << (at % 8 * 8);
@@ -197,7 +198,7 @@ impl VnodeSet {
         }
         if from < self.first {
             let missing = self.first - from;
-            self.words.insert_many(0, std::iter::repeat_n(0, missing));
+            self.words.splice(..0, repeat_n(0, missing));
             self.first = from;
         }
         let length = self.words.len().max(to - self.first);

@@ -54,13 +54,13 @@ macro_rules! atomic {
             /// Stores the result of `update`, if any, and returns the previous value.
             #[inline]
             #[track_caller]
-            pub fn fetch_update(
+            pub fn try_update(
                 &self,
                 store: Ordering,
                 load: Ordering,
                 update: impl FnMut($value) -> Option<$value>,
             ) -> Result<$value, $value> {
-                between_pauses!(self.0.fetch_update(store, load, update))
+                between_pauses!(self.0.try_update(store, load, update))
             }
 
             $(

@@ -177,7 +177,7 @@ pub(crate) struct Locks {
     held: BTreeMap<u64, HeldLocks>,
     /// The attempts by the hashes of their keys, in no order. Most operations access only unlocked keys, and then read
     /// neither a holder's set nor its keys.
-    keys: HashMap<u64, SmallVec<[u64; 1]>>,
+    keys: HashMap<u64, SmallVec<u64, 1>>,
     /// The number of attempts that lock ranges.
     ranged: usize,
 }
@@ -188,7 +188,7 @@ struct HeldLocks {
     floor: u64,
     set: Arc<ReadWriteSet>,
     /// The entries of the attempt in `Locks::keys`.
-    hashes: SmallVec<[u64; INLINE_KEYS_MAX]>,
+    hashes: SmallVec<u64, INLINE_KEYS_MAX>,
     has_ranges: bool,
     /// Whether the attempt's commit or abort is queued; see [`Locks::ends`].
     is_ending: bool,

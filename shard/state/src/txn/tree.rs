@@ -22,7 +22,7 @@ pub struct NumberedOp<'a> {
 }
 
 /// A list with an item per compare or operation, which needs no allocation for a typical transaction.
-pub(super) type ShortList<T> = SmallVec<[T; 4]>;
+pub(super) type ShortList<T> = SmallVec<T, 4>;
 
 /// A compare or an operation in a tree.
 enum TxnTreeItem<'a> {

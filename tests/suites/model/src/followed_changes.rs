@@ -196,12 +196,12 @@ impl TransitionSystem for IngestRules {
             out.extend((next != *s).then_some((action, next)));
         };
         // The drivers are interchangeable, so driver 0 claims first.
-        for driver in 0..=usize::from(s.driver > 0) {
+        for (driver, state) in s.drivers[..=usize::from(s.driver > 0)].iter().enumerate() {
             for through in 0..=LAST {
                 let action = ("drive", [driver, through.into(), 0]);
                 step(action, &|it| self.drive(it, driver, through));
             }
-            for (index, at) in (0..s.drivers[driver].sent).flat_map(|it| [(it, 0), (it, 1)]) {
+            for (index, at) in (0..state.sent).flat_map(|it| [(it, 0), (it, 1)]) {
                 let action = ("deliver", [driver, index, at]);
                 step(action, &|it| self.deliver(it, driver, index, at));
             }

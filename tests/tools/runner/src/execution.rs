@@ -112,7 +112,8 @@ fn run_within(
     let is_in_time = exit.recv_timeout(limit).is_ok();
     kill_process_group(pid, Signal::KILL)?;
     let cpu_time = reaper::cpu_time(pid);
-    Ok((Some(child.wait()?).filter(|_| is_in_time), cpu_time?))
+    let status = child.wait()?;
+    Ok((is_in_time.then_some(status), cpu_time?))
 }
 
 fn judge(

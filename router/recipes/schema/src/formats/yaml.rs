@@ -91,13 +91,18 @@ impl Composer {
     fn apply(&mut self, event: &Event<'_>, line: usize) -> Result<(), SyntaxError> {
         let anchor = event.anchor_id().unwrap_or(0);
         match event {
-            Event::SequenceStart(..) => self.start(OpenContent::List(Vec::new()), anchor, line),
-            Event::MappingStart(..) => {
+            Event::SequenceStart { .. } => self.start(OpenContent::List(Vec::new()), anchor, line),
+            Event::MappingStart { .. } => {
                 self.start(OpenContent::Map(OpenMap::default()), anchor, line)
             }
-            Event::SequenceEnd | Event::MappingEnd => self.end(),
-            Event::Alias(anchor) => self.alias(*anchor, line),
-            Event::Scalar(text, style, _, tag) => {
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.end(),
+            Event::Alias { anchor_id, .. } => self.alias(*anchor_id, line),
+            Event::Scalar {
+                value: text,
+                style,
+                tag,
+                ..
+            } => {
                 let value = resolve(text, *style, tag.as_deref());
                 let scalar = Composed {
                     value: SourceValue::new(line, SourceNode::Scalar(value)),
@@ -229,7 +234,7 @@ impl OpenMap {
 
 fn key(key: &SourceValue, written: Option<(&str, ScalarStyle)>) -> Result<MapKey, SyntaxError> {
     let name = match (written, &*key.node) {
-        (Some(("<<", ScalarStyle::Plain)), _) => return Ok(MapKey::Merge),
+        (Some(("<<", ScalarStyle::Plain { .. })), _) => return Ok(MapKey::Merge),
         (Some((text, _)), _) => text.to_owned(),
         (None, SourceNode::Scalar(Value::String(text))) => text.clone(),
         (None, SourceNode::Scalar(value)) => value.to_string(),
@@ -245,7 +250,7 @@ fn key(key: &SourceValue, written: Option<(&str, ScalarStyle)>) -> Result<MapKey
 fn resolve(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Value {
     let is_string = match tag {
         Some(tag) => !matches!(tag.core_suffix(), Some("null" | "bool" | "int" | "float")),
-        None => style != ScalarStyle::Plain,
+        None => !matches!(style, ScalarStyle::Plain { .. }),
     };
     match text {
         _ if is_string => text.into(),

@@ -90,7 +90,7 @@ impl SteadyLoad {
 
     /// Runs one client forever.
     pub(super) async fn play(self, client: Prober, number: usize) {
-        for round in 0_usize.. {
+        for round in 0..usize::MAX {
             let outcome = match self {
                 Self::Committing | Self::Attaching | Self::Aborting => {
                     tokio::spawn(self.transact(client.clone(), round % TXN_KEYS));

@@ -173,7 +173,7 @@ impl Requester {
     }
 
     async fn write(self, keys: Vec<Bytes>) {
-        for value in 0_u64.. {
+        for value in 0..u64::MAX {
             let txn = keys
                 .iter()
                 .fold(TxnBuilder::new(), |txn, key| txn.put(key, put(value)));
