@@ -37,7 +37,7 @@ class Scope:
     window: str
     protocols: tuple[str, ...] = ("http", "etcd", "zookeeper")
 
-    def only(self, protocol: str) -> "Scope":
+    def only(self, protocol: str) -> Scope:
         return dataclasses.replace(self, protocols=(protocol,))
 
     def series(self, metric: str, *matchers: str) -> str:

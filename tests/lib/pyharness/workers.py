@@ -7,7 +7,7 @@ from concurrent.futures import ProcessPoolExecutor
 from lib.pyharness import system
 
 
-def start_worker(ports: "multiprocessing.SimpleQueue[range]") -> None:
+def start_worker(ports: multiprocessing.SimpleQueue[range]) -> None:
     system.die_with_parent()
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     system.PORTS = ports.get()

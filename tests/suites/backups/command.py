@@ -16,7 +16,7 @@ START_S = 1_900_000_000
 DAY_S = 86_400
 
 
-def shared(path: pathlib.Path, count: int) -> "ctypes.Array[ctypes.c_int64]":
+def shared(path: pathlib.Path, count: int) -> ctypes.Array[ctypes.c_int64]:
     path.write_bytes(bytes(8 * count))
     with path.open("r+b") as file:
         return (ctypes.c_int64 * count).from_buffer(mmap.mmap(file.fileno(), 0))
@@ -97,4 +97,4 @@ class Command:
 
 
 # An operation yields a command and continues after its exit. It yields `None` to let other operations run.
-Operation = Generator[Command | None, None, None]
+Operation = Generator[Command | None]

@@ -35,7 +35,7 @@ class Scenario:
 
     name: str
     operations: tuple[str, ...]
-    run: Callable[["Case"], Awaitable[None]]
+    run: Callable[[Case], Awaitable[None]]
     # The faults that apply, if not all do.
     faults: tuple[str, ...] | None = None
     # A pattern for the routes that receive faults, if another scenario covers the others.

@@ -40,7 +40,7 @@ def expand(text: str, variables: dict[str, str]) -> str:
 class NodeProcess:
     """One start of a server container."""
 
-    def __init__(self, pod: "Pod") -> None:
+    def __init__(self, pod: Pod) -> None:
         self.log = pod.log
         self.log_offset = pod.log.stat().st_size if pod.log.exists() else 0
         self.process = pod.spawn(pod.container)
@@ -54,7 +54,7 @@ class NodeProcess:
 class Pod:
     """The life cycle of one pod, in a thread of its own."""
 
-    def __init__(self, kubelet: "Kubelet", manifest: Any) -> None:
+    def __init__(self, kubelet: Kubelet, manifest: Any) -> None:
         self.kubelet = kubelet
         self.metadata, self.spec = manifest["metadata"], manifest["spec"]
         self.name: str = self.metadata["name"]

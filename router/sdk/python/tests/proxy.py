@@ -40,7 +40,7 @@ class Proxy:
         self._reset: set[asyncio.StreamWriter] = set()
 
     @contextlib.asynccontextmanager
-    async def serve(self) -> AsyncIterator["Proxy"]:
+    async def serve(self) -> AsyncIterator[Proxy]:
         async with await asyncio.start_server(self._accept, HOST, 0) as server:
             self.endpoint = f"{HOST}:{server.sockets[0].getsockname()[1]}"
             try:

@@ -56,7 +56,7 @@ class Relay:
         self._target = target
 
     @contextlib.asynccontextmanager
-    async def serve(self) -> AsyncIterator["Relay"]:
+    async def serve(self) -> AsyncIterator[Relay]:
         runner = web.ServerRunner(web.Server(self._handle, handler_cancellation=True), shutdown_timeout=0.1)
         await runner.setup()
         async with aiohttp.ClientSession() as self._session:

@@ -135,8 +135,7 @@ def test_a_wrong_password_is_rejected(secure: Cluster, tls: ClientOptions) -> No
 
 def test_a_token_identifies_a_user(secure: Cluster, certs: Path, tls: ClientOptions) -> None:
     context = ssl.create_default_context(cafile=certs / "ca.crt")
-    # Python 3.13 and later set this flag by default.
-    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    assert ssl.VERIFY_X509_STRICT in context.verify_flags
     context.load_cert_chain(certs / "client.crt", certs / "client.key")
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context))
     credentials = json.dumps({"user": "ann", "password": PASSWORD}).encode()

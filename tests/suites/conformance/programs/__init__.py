@@ -39,7 +39,7 @@ class Program(abc.ABC):
     @abc.abstractmethod
     async def call(self, operation: str, *arguments: Any, **named: Any) -> Any: ...
 
-    async def spawn(self, *command: object) -> "Child":
+    async def spawn(self, *command: object) -> Child:
         environment = {"PATH": os.defpath, "CAUCUS_ENDPOINTS": self.urls, "CAUCUS_CONTEXTS_FILE": "/dev/null/contexts.toml"}
         pipe = asyncio.subprocess.PIPE
         self.children.append(Child(await asyncio.create_subprocess_exec(

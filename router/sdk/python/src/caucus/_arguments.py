@@ -10,10 +10,7 @@ import numbers
 import types
 import typing
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Literal, TypeVar, cast, get_args, get_origin
-
-F = TypeVar("F", bound=Callable[..., Any])
-C = TypeVar("C", bound=type)
+from typing import Any, Literal, cast, get_args, get_origin
 
 _BINARY = (bytes, bytearray, memoryview)
 # Every `float` of the API is a duration.
@@ -78,7 +75,7 @@ def check(name: str, annotation: Any, value: Any, *, converts: bool = True) -> A
     raise TypeError(f"{name} must be {' or '.join(dict.fromkeys(map(_describe, options)))}, not {found}")
 
 
-def checked(function: F) -> F:
+def checked[F: Callable[..., Any]](function: F) -> F:
     """Checks the arguments of each call."""
     parameters = inspect.signature(function).parameters.values()
     annotations = {one.name: one.annotation for one in parameters if one.annotation not in (one.empty, object)}
@@ -101,7 +98,7 @@ def checked(function: F) -> F:
     return cast("F", call_async if inspect.iscoroutinefunction(function) else call)
 
 
-def checked_methods(cls: C) -> C:
+def checked_methods[C: type](cls: C) -> C:
     """Applies `checked` to all public methods that a class defines."""
     for name, method in list(vars(cls).items()):
         if inspect.isfunction(method) and not name.startswith("_"):

@@ -2,43 +2,37 @@
 
 import functools
 from collections.abc import Awaitable, Callable
-from typing import Any, ClassVar, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, ClassVar, Concatenate, Self
 
 from caucus._loop_thread import LoopThread
 from caucus.errors import ClosedError
 from caucus.resources import AsyncResource
 
-P = ParamSpec("P")
-T = TypeVar("T")
-A = TypeVar("A")
-A_co = TypeVar("A_co", covariant=True)
-R_co = TypeVar("R_co", bound=AsyncResource, covariant=True)
 
-
-class Facade(Generic[A_co]):
+class Facade[A]:
     """The synchronous form of an asyncio object."""
 
-    def __init__(self, thread: LoopThread, inner: A_co) -> None:
+    def __init__(self, thread: LoopThread, inner: A) -> None:
         self._thread = thread
         self._owner = thread.owner()
         self._inner = inner
 
-    def _bind(self) -> tuple[LoopThread, A_co]:
+    def _bind(self) -> tuple[LoopThread, A]:
         """Returns the thread and the object that execute a call."""
         return self._thread, self._inner
 
 
-class ClientPart(Facade[A_co]):
+class ClientPart[A](Facade[A]):
     """The operations under an attribute of the client. They remain usable in a forked child, as the client does."""
 
     _ATTRIBUTE: ClassVar[str]
 
-    def _bind(self) -> tuple[LoopThread, A_co]:
+    def _bind(self) -> tuple[LoopThread, A]:
         thread = self._thread.current(self._owner)
         return thread, getattr(thread.client, self._ATTRIBUTE)
 
 
-class Resource(Facade[R_co]):
+class Resource[R: AsyncResource](Facade[R]):
     """A context manager that closes itself at the end of the block."""
 
     def close(self) -> None:
@@ -57,7 +51,7 @@ class Resource(Facade[R_co]):
                 raise
 
 
-def blocking(method: Callable[Concatenate[A, P], Awaitable[T]]) -> Callable[Concatenate[Facade[A], P], T]:
+def blocking[A, **P, T](method: Callable[Concatenate[A, P], Awaitable[T]]) -> Callable[Concatenate[Facade[A], P], T]:
     @functools.wraps(method)
     def call(self: Facade[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
         thread, inner = self._bind()
@@ -66,7 +60,7 @@ def blocking(method: Callable[Concatenate[A, P], Awaitable[T]]) -> Callable[Conc
     return call
 
 
-def wrapping(
+def wrapping[A, **P, T](
     method: Callable[Concatenate[A, P], Any], facade: Callable[[LoopThread, Any], T]
 ) -> Callable[Concatenate[Facade[A], P], T]:
     """Like `blocking`, for a method that returns a resource or a listing, which needs a facade of its own."""

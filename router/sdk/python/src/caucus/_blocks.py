@@ -1,9 +1,6 @@
 """The open `with` blocks of an object that several threads, greenlets or tasks can enter."""
 
 from contextvars import ContextVar
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
 class _Block:
@@ -13,7 +10,7 @@ class _Block:
 _entered: ContextVar[tuple[_Block, ...]] = ContextVar("caucus_blocks", default=())
 
 
-class Blocks(Generic[T]):
+class Blocks[T]:
     """Pairs each exit with the resource of its own entry. A task sees the blocks in which it was created."""
 
     def __init__(self) -> None:

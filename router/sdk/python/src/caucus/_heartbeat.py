@@ -4,14 +4,12 @@ import asyncio
 import time
 from collections.abc import Coroutine
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from caucus._http import Delivery, Pool
 from caucus._request import HEARTBEATS, Request
 from caucus._tasks import cancel
 from caucus.errors import ServerError, TransportError
-
-T = TypeVar("T")
 
 SILENCE_MAX = 5.0
 """A node sends a heartbeat every 2 s."""
@@ -36,7 +34,7 @@ class BlockingCall:
         """
         self._avoids_pool = False
 
-    async def attempt(self, base: str, exchange: Coroutine[Any, Any, T], delivery: Delivery) -> T:
+    async def attempt[T](self, base: str, exchange: Coroutine[Any, Any, T], delivery: Delivery) -> T:
         """Returns the result of the exchange, or raises `TimeoutError` when its connection is silent."""
         delivery.avoids_pool, delivery.on_heartbeat = self._avoids_pool, self._on_heartbeat
         task, is_silent = asyncio.create_task(exchange), False

@@ -129,7 +129,7 @@ class Liveness:
                 is_ready = True
             except ServerError as error:
                 is_ready = error.status < 500
-            except (TransportError, TimeoutError):
+            except TransportError, TimeoutError:
                 is_ready = None
             self._readiness[endpoint, path] = time.monotonic(), is_ready
             return is_ready

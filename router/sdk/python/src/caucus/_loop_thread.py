@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from caucus._process import FORKED, pin
 from caucus._threads import Completion, native, new_loop, start_native
@@ -22,9 +22,7 @@ from caucus.client import AsyncClient
 from caucus.errors import ClosedError
 from caucus.resources import AsyncResource
 
-T = TypeVar("T")
-
-_running: set["LoopThread"] = set()
+_running: set[LoopThread] = set()
 
 
 @dataclass(eq=False)
@@ -130,7 +128,7 @@ class LoopThread:
         self._lock = _thread.RLock()
         self._end("the client is closed" if self.is_closed else FORKED)
 
-    def current(self, owner: Owner) -> "LoopThread":
+    def current(self, owner: Owner) -> LoopThread:
         """Returns this thread, or in a forked child its replacement, which has its own connections."""
         if os.getpid() == self._pid or self.is_closed:
             return self
@@ -188,7 +186,7 @@ class LoopThread:
         self._submit(call, begin)
         return call
 
-    def run(self, start: Callable[[], Awaitable[T]]) -> T:
+    def run[T](self, start: Callable[[], Awaitable[T]]) -> T:
         """Runs a call in the loop and blocks until it ends. An interrupt, such as Ctrl-C, cancels the call."""
         call = self._start(start)
         try:

@@ -2,9 +2,7 @@
 
 import asyncio
 from collections.abc import Collection, Coroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 async def cancel(tasks: Collection[asyncio.Task[Any]]) -> None:
@@ -14,7 +12,7 @@ async def cancel(tasks: Collection[asyncio.Task[Any]]) -> None:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def race(*coroutines: Coroutine[Any, Any, T]) -> T:
+async def race[T](*coroutines: Coroutine[Any, Any, T]) -> T:
     """Returns the result of the first coroutine to end, and cancels the others. An earlier argument wins a tie."""
     tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
     try:

@@ -11,9 +11,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, cast
 
 
 def _gevent() -> Any:
@@ -46,7 +44,7 @@ def start_native(name: str, function: Callable[[], None]) -> Callable[[], None]:
     return lambda: None
 
 
-async def run_in_thread(name: str, function: Callable[[], T]) -> T:
+async def run_in_thread[T](name: str, function: Callable[[], T]) -> T:
     """Runs a blocking function in a new thread, because Python shuts all thread pools down when the main thread returns."""
     loop, outcomes = asyncio.get_running_loop(), asyncio.Queue[tuple[Any, Exception | None]]()
 
@@ -63,7 +61,7 @@ async def run_in_thread(name: str, function: Callable[[], T]) -> T:
     try:
         start_native(name, run)
     except RuntimeError:
-        # Python 3.12.0 to 3.12.2 start no thread after the main thread has returned.
+        # The process has reached its limit on threads, or the interpreter is finalizing.
         run()
     result, failure = await outcomes.get()
     if failure is not None:

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from caucus import _clock
 from caucus._encoding import Fields
@@ -22,7 +22,6 @@ from caucus._request import Request
 from caucus._tasks import cancel
 from caucus.errors import CaucusError, LimitError, NotFoundError, RequestTimeoutError, ServerError, TLSError, TransportError
 
-T = TypeVar("T")
 log = logging.getLogger("caucus")
 
 TIMEOUT_DEFAULT = 10.0
@@ -74,7 +73,7 @@ def _timed_out(request: Request, base: str, started: float, is_sent: bool) -> Re
     return error
 
 
-async def unless_absent(response: Awaitable[T]) -> T | None:
+async def unless_absent[T](response: Awaitable[T]) -> T | None:
     """Returns `None` if the object does not exist."""
     try:
         return await response
@@ -155,7 +154,7 @@ class Transport:
     async def send(self, request: Request) -> Fields:
         return await self.receive(request, Response.json)
 
-    async def receive(self, request: Request, read: Callable[[Response], Awaitable[T]]) -> T:
+    async def receive[T](self, request: Request, read: Callable[[Response], Awaitable[T]]) -> T:
         if self._awaits_cluster and request.awaits_cluster:
             await self.await_cluster()
         deadline = time.monotonic() + self.timeout + request.remaining_wait()
@@ -194,7 +193,7 @@ class Transport:
             await self.await_cluster()
         return await self._retry(request, _unread, time.monotonic() + self.timeout)
 
-    async def _retry(
+    async def _retry[T](
         self, request: Request, read: Callable[[Response], Awaitable[T]], deadline: float, call: BlockingCall | None = None
     ) -> T:
         count, failures, tls_failures = len(self.pool.bases), 0, 0
@@ -263,7 +262,7 @@ class Transport:
             # A proxy hides the route.
             return False
 
-    async def _attempt(
+    async def _attempt[T](
         self,
         endpoint: int,
         request: Request,
@@ -292,7 +291,7 @@ class Transport:
         except TimeoutError:
             raise _timed_out(request, self.pool.bases[endpoint], started, delivery.is_connected) from None
 
-    async def _hinted_attempt(
+    async def _hinted_attempt[T](
         self, target: Target, request: Request, read: Callable[[Response], Awaitable[T]], seconds: float
     ) -> T:
         started, delivery = time.monotonic(), Delivery()

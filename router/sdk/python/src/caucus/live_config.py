@@ -237,7 +237,7 @@ async def _read_serializable(transport: Transport, layers: tuple[str, ...]) -> M
     for endpoint in transport.endpoints():
         try:
             return _read_merged(await transport.send_once(endpoint, _request(layers, consistency="serializable")))
-        except (AuthenticationError, PermissionDeniedError, ClosedError):
+        except AuthenticationError, PermissionDeniedError, ClosedError:
             raise
         except CaucusError as error:
             log.debug("%s", error)

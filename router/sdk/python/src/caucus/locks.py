@@ -91,7 +91,7 @@ class AsyncLock(AsyncResource):
         await end_block((self._blocks.leave() or self)._release(), error)
 
     @property
-    def _current(self) -> "AsyncLock":
+    def _current(self) -> AsyncLock:
         return self._blocks.current() or self
 
     @property

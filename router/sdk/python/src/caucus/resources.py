@@ -3,7 +3,7 @@
 import functools
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Generator
-from typing import Any, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Self
 
 from caucus._blocks import Blocks
 from caucus.errors import CaucusError
@@ -32,11 +32,7 @@ async def end_block(closing: Awaitable[None], error: object) -> None:
             raise
 
 
-P = ParamSpec("P")
-R = TypeVar("R", bound=AsyncResource)
-
-
-class Opening(Generic[R]):
+class Opening[R: AsyncResource]:
     """A call that opens a resource. Each `await` and each `async with` opens its own."""
 
     def __init__(self, start: Callable[[], Coroutine[Any, Any, R]]) -> None:
@@ -55,7 +51,7 @@ class Opening(Generic[R]):
             await resource.__aexit__(*exception)
 
 
-def opens(function: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Opening[R]]:
+def opens[**P, R: AsyncResource](function: Callable[P, Coroutine[Any, Any, R]]) -> Callable[P, Opening[R]]:
     @functools.wraps(function)
     def call(*args: P.args, **kwargs: P.kwargs) -> Opening[R]:
         return Opening(lambda: function(*args, **kwargs))

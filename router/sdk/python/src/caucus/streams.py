@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from dataclasses import replace
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from caucus._arguments import checked
 from caucus._encoding import Fields
@@ -17,8 +17,6 @@ from caucus._transport import Transport, backoff, log, overload_pause
 from caucus.errors import CaucusError, LimitError, RequestTimeoutError, ServerError, from_problem
 from caucus.resources import AsyncResource
 
-T = TypeVar("T")
-
 BUFFERED_MAX = 16
 """The number of items that a stream reads ahead. The server keeps the rest in its history."""
 SILENCE_MAX = 45.0
@@ -26,7 +24,7 @@ SILENCE_MAX = 45.0
 _HEADERS = {"Accept": "application/x-ndjson", "Caucus-Fragments": "true"}
 
 
-class AsyncListing(Generic[T]):
+class AsyncListing[T]:
     """An asynchronous iterator that holds one page in memory."""
 
     def __init__(
@@ -58,7 +56,7 @@ class AsyncListing(Generic[T]):
                 yield item
 
 
-class Source(ABC, Generic[T]):
+class Source[T](ABC):
     """Decodes the messages of one kind of stream, and tracks the position at which the stream resumes."""
 
     def __init__(self, request: Request, last_id: int | None = None) -> None:
@@ -69,7 +67,7 @@ class Source(ABC, Generic[T]):
         """Returns the next item that precedes the stream's messages, or `None` if no such item remains."""
         return None
 
-    def reconnected(self) -> None:
+    def reconnected(self) -> None:  # noqa: B027 - most sources have no such state
         """Discards the state that belongs to the previous connection."""
 
     def advance(self, heartbeat: Fields) -> None:
@@ -85,7 +83,7 @@ class Source(ABC, Generic[T]):
     def decode(self, message: Fields) -> list[T]: ...
 
 
-class StateSource(Source[T]):
+class StateSource[T](Source[T]):
     """A stream of complete states. The server repeats the current state after a reconnect, so repetitions are dropped."""
 
     def __init__(self, request: Request, events: tuple[str, ...], read: Callable[[Fields], T]) -> None:
@@ -103,7 +101,7 @@ class StateSource(Source[T]):
         return [] if previous == self._previous else [state]
 
 
-class AsyncStream(AsyncResource, Generic[T]):
+class AsyncStream[T](AsyncResource):
     """An asynchronous iterator that retries transient failures until it is closed. A cancelled read loses no item."""
 
     def __init__(self, transport: Transport, source: Source[T] | None = None, response: Response | None = None) -> None:
@@ -159,7 +157,7 @@ class AsyncStream(AsyncResource, Generic[T]):
         self._readable.set()
 
 
-async def follow(
+async def follow[T](
     transport: Transport, source: Source[T], deliver: Callable[[T], Awaitable[None]], response: Response | None = None
 ) -> None:
     """Delivers the items of a source until a permanent error occurs. `response` is its first connection, if that is open."""
@@ -188,7 +186,7 @@ async def follow(
         await asyncio.sleep(pause)
 
 
-async def read_items(transport: Transport, source: Source[T], response: Response) -> list[T]:
+async def read_items[T](transport: Transport, source: Source[T], response: Response) -> list[T]:
     """Returns the items of the next message."""
     try:
         async with transport.liveness.limit(response.endpoint, None):
@@ -200,7 +198,7 @@ async def read_items(transport: Transport, source: Source[T], response: Response
     return source.decode(message)
 
 
-async def _skip_heartbeats(response: Response, source: Source[T]) -> Fields:
+async def _skip_heartbeats[T](response: Response, source: Source[T]) -> Fields:
     """An isolated node also sends heartbeats, so they must not restart its probes."""
     while True:
         async with asyncio.timeout(SILENCE_MAX):
@@ -211,7 +209,7 @@ async def _skip_heartbeats(response: Response, source: Source[T]) -> Fields:
             source.advance(message)
 
 
-async def connect(transport: Transport, source: Source[T]) -> Response:
+async def connect[T](transport: Transport, source: Source[T]) -> Response:
     source.reconnected()
     while True:
         position = {} if source.last_id is None else {"Last-Event-ID": str(source.last_id)}
@@ -222,5 +220,5 @@ async def connect(transport: Transport, source: Source[T]) -> Response:
                 raise
 
 
-async def open_stream(transport: Transport, source: Source[T]) -> AsyncStream[T]:
+async def open_stream[T](transport: Transport, source: Source[T]) -> AsyncStream[T]:
     return AsyncStream(transport, source, await connect(transport, source))

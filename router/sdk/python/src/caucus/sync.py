@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import Self, TypeVar, Unpack, cast
+from typing import Self, Unpack, cast
 
 from caucus._arguments import checked
 from caucus._blocking import ClientPart, Facade, Resource, blocking, wrapping
@@ -25,11 +25,8 @@ from caucus.topics import AsyncTopics, Message
 from caucus.txn import Compare
 from caucus.watches import WatchEvent
 
-T = TypeVar("T")
-L_co = TypeVar("L_co", bound=AsyncLease | AsyncLock, covariant=True)
 
-
-class Listing(Facade[AsyncListing[T]]):
+class Listing[T](Facade[AsyncListing[T]]):
     """An iterable that holds one page in memory."""
 
     def next_page(self) -> list[T] | None:
@@ -41,7 +38,7 @@ class Listing(Facade[AsyncListing[T]]):
             yield from page
 
 
-class Stream(Resource[AsyncStream[T]]):
+class Stream[T](Resource[AsyncStream[T]]):
     """An iterator that retries transient failures until it is closed. Another thread can close it to end the iteration."""
 
     def next(self, timeout: float | None = None) -> T:
@@ -82,7 +79,7 @@ def _add_callback(thread: LoopThread, add: Callable[[Callable[[], object]], None
     thread.run(call)
 
 
-class _Losable(Resource[L_co]):
+class _Losable[L: AsyncLease | AsyncLock](Resource[L]):
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Returns `True` when the object is lost or closed, or `False` after the timeout."""
         thread, inner = self._bind()

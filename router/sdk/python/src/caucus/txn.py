@@ -128,7 +128,7 @@ class OperationResult:
     records: tuple[Record, ...] = ()
     """The keys that a read found, or the key that an increment, a minimum, a maximum or an append changed."""
     deleted: int = 0
-    nested: "TxnResult | None" = None
+    nested: TxnResult | None = None
 
 
 class _ForgottenResult(OperationResult):
