@@ -10,7 +10,7 @@
     <dependency>
       <groupId>org.apache.zookeeper</groupId>
       <artifactId>zookeeper</artifactId>
-      <version>3.9.6</version>
+      <version>3.10.0</version>
     </dependency>
     <!-- ZooKeeper declares these as provided, because its own distribution bundles them. -->
     <dependency>
