@@ -36,8 +36,13 @@ jobs:
             ~/.cache/caucus
             /usr/local/cargo/registry
             target
-          key: gate-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock', 'deploy/local/lib/*') }}
+          key: gate-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock', 'deploy/local/lib/*', 'deploy/local/toolchains') }}
           restore-keys: gate-
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: deploy/local/toolchains >>"$GITHUB_PATH"
       # The checkout belongs to another user, so Git would hide the commit that the seeds are derived from.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # The daily run, a manual run and a release tag add the slow suites.

@@ -17,6 +17,7 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v4
+      - uses: actions/setup-python@v6
       - run: deploy/local/release check "$TAG"
         env:
           TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
@@ -45,6 +46,11 @@ jobs:
       options: --init --cap-add SYS_ADMIN --cap-add NET_ADMIN --security-opt apparmor=unconfined
     steps:
       - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: deploy/local/toolchains >>"$GITHUB_PATH"
       # The checkout belongs to another user, so Git would hide the commit that the binary reports.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: deploy/local/release binaries target/dist

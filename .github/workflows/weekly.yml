@@ -50,8 +50,13 @@ jobs:
             ~/.cache/caucus
             /usr/local/cargo/registry
             target
-          key: gate-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock', 'deploy/local/lib/*') }}
+          key: gate-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock', 'deploy/local/lib/*', 'deploy/local/toolchains') }}
           restore-keys: gate-
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: deploy/local/toolchains >>"$GITHUB_PATH"
       # The checkout belongs to another user, so Git would refuse to read it.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: tests/tools/strict tests/long/weekly "$JOB"

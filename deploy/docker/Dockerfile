@@ -5,14 +5,16 @@ FROM rust:1.100.1-bookworm AS build
 ARG options=
 # `--build-arg SOURCE_COMMIT=$(git rev-parse HEAD)` records the commit, because the build context has no Git directory.
 ARG SOURCE_COMMIT=
+COPY --from=mambaorg/micromamba:2 /bin/micromamba /usr/local/bin/
 COPY . /src
 # The RocksDB library and cargo's artifacts are cached for the next build.
 RUN --mount=type=cache,target=/cache --mount=type=cache,target=/usr/local/cargo/registry \
-    XDG_CACHE_HOME=/cache CARGO_TARGET_DIR=/cache/target DPKG_DEB_COMPRESSOR_TYPE=none /src/deploy/local/package $options /out
+    export XDG_CACHE_HOME=/cache CARGO_TARGET_DIR=/cache/target DPKG_DEB_COMPRESSOR_TYPE=none \
+    && toolchains=$(/src/deploy/local/toolchains) && PATH=$toolchains:$PATH /src/deploy/local/package $options /out
 
 FROM debian:bookworm-slim
 # The S3 client for backups needs root certificates.
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates libstdc++6 && rm -rf /var/lib/apt/lists/* \
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/* \
     && useradd --system --uid 7400 --create-home --home-dir /var/lib/caucus caucus
 COPY --from=build /out/caucus /usr/local/bin/caucus
 COPY --from=build /out/caucus.toml /etc/caucus/reference.toml

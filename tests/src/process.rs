@@ -35,10 +35,10 @@ pub fn regular() -> PathBuf {
 /// Returns the path of a binary in the profile directory from which this test runs.
 pub fn program(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("failed to locate the test executable");
-    let profile = test
-        .parent()
+    let build = test.ancestors().find(|path| path.ends_with("build"));
+    let profile = build
         .and_then(Path::parent)
-        .expect("tests run from PROFILE/deps");
+        .expect("tests run from below PROFILE/build");
     static BUILD: Once = Once::new();
     BUILD.call_once(|| build_programs(profile));
     let binary = profile.join(name);

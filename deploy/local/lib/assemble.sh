@@ -44,7 +44,8 @@ tar --create --gzip --file "$out/$name.tar.gz" --owner=0 --group=0 --sort=name -
 mkdir "$tree/DEBIAN"
 # dpkg-shlibdeps requires this file, but does not use its contents.
 touch "$work/debian/control"
-libraries=$(cd "$work" && dpkg-shlibdeps -O debian/caucus/usr/bin/caucus)
+# A compiler outside Debian's packages has its own libgcc_s, which belongs to no package.
+libraries=$(cd "$work" && dpkg-shlibdeps -l"/lib/$(dpkg-architecture -qDEB_BUILD_MULTIARCH)" -O debian/caucus/usr/bin/caucus)
 architecture=$(dpkg --print-architecture)
 sed -e "s|@VERSION@|$version|" -e "s|@ARCHITECTURE@|$architecture|" -e "s|@LIBRARIES@|${libraries#shlibs:Depends=}|" \
     -e "s|@SIZE@|$(du -sk --apparent-size "$tree" | cut -f1)|" debian/control >"$tree/DEBIAN/control"

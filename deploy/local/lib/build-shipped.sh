@@ -30,7 +30,7 @@ fi
 
 . deploy/local/lib/test-tools.sh
 merge=$(caucus_find_profdata)
-command -v python3 >/dev/null || caucus_install python3
+caucus_require_python
 
 say "1 of 3: building an instrumented binary"
 counting=$(realpath -m "$CARGO_TARGET_DIR")/counting

@@ -102,19 +102,26 @@ caucus_install_packaging() {
 
 # The console tests run in a real browser.
 caucus_install_browser() {
-    command -v npm >/dev/null && command -v chromium >/dev/null && return
-    # A Node.js installation other than Debian's includes npm.
-    if command -v npm >/dev/null; then caucus_install chromium; else caucus_install chromium nodejs npm; fi
+    command -v npm >/dev/null || return
+    command -v chromium >/dev/null || caucus_install chromium
+}
+
+# Debian's Python is too old, so the scripts cannot install it.
+caucus_require_python() {
+    local required
+    required=$(<.python-version)
+    python3 -c "import sys; sys.exit(sys.version_info < (${required/./, }))" 2>/dev/null && return
+    echo "error: python3 must be at least Python $required; deploy/local/toolchains installs it" >&2
+    return 2
 }
 
 # Installs the prerequisites of the fast tier: no service, no browser and no further toolchain.
 caucus_install_test_tools() {
     local missing=() packages=()
+    caucus_require_python || return
     # A real etcd and its clients are the reference of the compatibility tests.
     command -v etcdctl >/dev/null || packages+=(etcd-client)
     /usr/bin/python3 -c 'import etcd3' 2>/dev/null || packages+=(python3-etcd3)
-    # The Python client and the linters are installed into virtual environments.
-    python3 -c 'import ensurepip, venv' 2>/dev/null || packages+=(python3-venv)
     # The DNS tests query directly and through a forwarding resolver. The package dnsmasq-base has no service.
     command -v dig >/dev/null || packages+=(bind9-dnsutils)
     PATH=$PATH:/usr/sbin command -v dnsmasq >/dev/null || packages+=(dnsmasq-base)

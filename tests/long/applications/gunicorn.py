@@ -35,7 +35,7 @@ TIMEOUT_S = 90
 
 def install() -> pathlib.Path:
     """Returns the gunicorn executable."""
-    folder = programs.CACHE / "gunicorn"
+    folder = programs.CACHE / f"gunicorn-{sys.implementation.cache_tag}"
     if not (folder / "bin/pip").exists():
         programs.run([sys.executable, "-m", "venv", "--clear", str(folder)], programs.ROOT, dict(os.environ))
     programs.run([str(folder / "bin/pip"), "install", *PACKAGES], programs.ROOT, dict(os.environ))

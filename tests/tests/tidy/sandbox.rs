@@ -7,15 +7,17 @@ use std::process::Command;
 use caucus_tests::sources;
 use tempfile::TempDir;
 
-const COPIED: &str = ".ci Cargo.toml deploy/local tests/tools/strict tests/suites/clients/go.mod tests/suites/clients/java";
+const COPIED: &str = ".ci .python-version Cargo.toml deploy/local tests/tools/strict tests/suites/clients/go.mod tests/suites/clients/java";
 const UTILITIES: &str = "awk basename bash cat chmod cksum cp cut dirname env find flock grep head mkdir mktemp mv nproc \
                          paste realpath rm sed sha256sum sort tail timeout touch tr wc";
 
 /// A Debian machine with the build tools. `packages/NAME` marks an installed package, and `units/NAME` a systemd unit.
-const FAKES: [(&str, &str); 8] = [
+const FAKES: [(&str, &str); 10] = [
     ("id", "echo 0"),
     ("c++", ""),
     ("curl", ""),
+    ("python3", ""),
+    ("npm", ""),
     ("ldconfig", "echo libclang.so"),
     ("cargo", ""),
     (

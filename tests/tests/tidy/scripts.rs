@@ -125,6 +125,18 @@ fn the_test_command_installs_no_service_and_no_browser() {
 }
 
 #[test]
+fn the_test_command_refuses_an_old_python_before_it_installs_anything() {
+    let sandbox = Sandbox::new();
+    sandbox.command("python3", "exit 1");
+    let run = sandbox.run("deploy/local/test");
+    assert!(
+        run.fails_with("must be at least Python 3.")
+            .calls
+            .is_empty()
+    );
+}
+
+#[test]
 fn setup_compiles_cargo_deny_only_without_a_prebuilt_binary() {
     const RECORD: &str = r#"echo "${0##*/} $1" >>"$HOME/calls""#;
     let sandbox = Sandbox::new();
