@@ -46,6 +46,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Runs the command line of the process.
 pub fn main() -> ExitCode {
     caucus_server::allow_huge_pages(false);
+    // By default, the allocator frees only whole huge pages, even where they are disabled, and waits four seconds instead of one.
+    mimalloc::option_set(mimalloc::sys::mi_option_allow_thp, 1);
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
     match parse().map_or_else(print_usage, execute) {
         Ok(()) => ExitCode::SUCCESS,
         Err(fatal) => {

@@ -194,7 +194,7 @@ pub(crate) fn raw_record(mut record: Record, head: bool) -> Answer {
     {
         record.content_type.clear();
     }
-    let content_type = HeaderValue::try_from(media::name(&record.content_type))
+    let content_type = HeaderValue::from_bytes(media::name(&record.content_type).as_bytes())
         .unwrap_or_else(|_| HeaderValue::from_static(media::BYTES));
     let is_plain = matches!(
         &record.content_type[..],

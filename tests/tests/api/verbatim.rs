@@ -43,6 +43,7 @@ fn values_are_returned_verbatim() {
         fields_are_named(&mut client),
         a_key_called_history(&mut client),
         other_tags(&mut client),
+        text_that_libraries_treat_specially(&mut client),
     );
 }
 
@@ -136,6 +137,18 @@ fn a_message_is_a_line(cluster: &DevCluster, client: &mut Client) {
             assert!(line.is_empty() || is_field, "{target}: {line}");
         }
     }
+}
+
+/// The value has the private marker of `serde_json`, and its media type has a parameter beyond ASCII.
+fn text_that_libraries_treat_specially(client: &mut Client) {
+    const VALUE: &str = r#"{"$serde_json::private::RawValue":"1"}"#;
+    const TYPE: &str = "application/json; name=é";
+    let put = format!(r#"{{"key": "special", "value": {VALUE}, "content_type": "{TYPE}"}}"#);
+    let txn = format!(r#"{{"then": [{{"put": {put}}}]}}"#);
+    done(client, ("POST", "/v1/txn"), &txn);
+    let stored = client.get("/v1/kv/special");
+    assert_eq!(stored.text(), VALUE);
+    assert_eq!(stored.header("content-type"), Some(TYPE));
 }
 
 /// A compare uses the tokens exactly as they are written in the transaction.

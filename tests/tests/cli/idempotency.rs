@@ -18,7 +18,7 @@ fn a_full_idempotency_table_refuses_only_an_explicit_key() {
     at("kv increment /count").succeeds();
     let increment = "--then=increment /count 1";
     run_at(&endpoints, &["txn", increment]).succeeds();
-    let explicit = ["txn", increment, "--idempotency-key=a", "--timeout=4s"];
+    let explicit = ["txn", increment, "--idempotency-key=é", "--timeout=4s"];
     run_at(&endpoints, &explicit).fails(1, &["busy", "idempotency keys"]);
     assert_eq!(at("kv get /count").succeeds(), "2");
     assert_eq!(at("kv del --prefix /count -o json").json()["deleted"], 1);

@@ -72,6 +72,8 @@ fn difference(from: Option<&Record>, to: Option<&Record>) -> Difference {
     match (std::str::from_utf8(&from), std::str::from_utf8(&to)) {
         (Ok(from), Ok(to)) => {
             let mut diff = similar::TextDiff::configure();
+            // The default's heuristics would give other hunks than earlier releases return.
+            diff.algorithm(similar::Algorithm::RawMyers);
             let diff = diff.timeout(TEXT_DIFF_BUDGET).diff_lines(from, to);
             Difference::Text(diff.unified_diff().to_string())
         }

@@ -198,7 +198,7 @@ fn open_envelope(envelope: &Bytes) -> Option<(Parts, Bytes)> {
     let head: EnvelopeHead = serde_json::from_slice(&envelope[..end]).ok()?;
     let mut response = Response::builder().status(head.status);
     for (name, value) in head.headers {
-        response = response.header(name, value);
+        response = response.header(name, value.into_bytes());
     }
     Some(response.body(envelope.slice(end + 1..)).ok()?.into_parts())
 }

@@ -161,7 +161,9 @@ impl Ask {
 
     /// Sets a header.
     pub fn header(mut self, name: HeaderName, value: &str) -> Result<Ask, BadHeader> {
-        let value = value.parse().map_err(|_| BadHeader(name.to_string()))?;
+        // Only the constructors from bytes accept text beyond ASCII.
+        let value = value.as_bytes().try_into();
+        let value = value.map_err(|_| BadHeader(name.to_string()))?;
         self.headers.insert(name, value);
         Ok(self)
     }
