@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import ssl
+import subprocess
 import time
 import urllib.request
 from collections.abc import Iterator
@@ -13,7 +14,7 @@ import pytest
 
 import caucus
 from caucus import AsyncClient, Client, ClientOptions
-from cluster import TIMEOUT, Cluster, run
+from cluster import HOST, TIMEOUT, Cluster, run
 from test_programs import output
 
 PASSWORD = "pä:ss word"
@@ -48,6 +49,24 @@ def tls(certs: Path) -> ClientOptions:
 def test_a_certificate_identifies_a_user(secure: Cluster, tls: ClientOptions) -> None:
     with Client(secure.endpoints, **tls) as client:
         client.put("/anywhere", 1)
+
+
+def test_certificates_with_the_defaults_of_openssl_are_accepted(tmp_path: Path) -> None:
+    def create(name: str, *options: str) -> None:
+        key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc", "-keyout", f"{name}.key"]
+        command = ["openssl", "req", "-x509", *key, "-subj", f"/CN={name}", "-out", f"{name}.crt", *options]
+        subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
+
+    create("ca")
+    for name in ("node", "client"):
+        extensions = ["-addext", "basicConstraints=CA:FALSE", "-addext", f"subjectAltName=IP:{HOST}"]
+        create(name, "-CA", "ca.crt", "-CAkey", "ca.key", *extensions)
+    with contextlib.closing(Cluster(tmp_path, 1, tmp_path)) as cluster:
+        cluster.heal()
+        with Client(
+            cluster.endpoints, ca=tmp_path / "ca.crt", cert=tmp_path / "client.crt", key=tmp_path / "client.key"
+        ) as client:
+            client.put("/a", 1)
 
 
 def test_tls_failures_are_reported(secure: Cluster, certs: Path) -> None:

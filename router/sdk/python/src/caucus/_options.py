@@ -99,6 +99,8 @@ class TlsFiles:
         ca, cert, key = self._files
         try:
             context = ssl.create_default_context(cafile=ca)
+            # Python's strict mode rejects a CA without a key usage, which OpenSSL creates by default and the nodes accept.
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT
             if cert is not None:
                 # Without a password, OpenSSL would prompt on the terminal for an encrypted key.
                 context.load_cert_chain(cert, key, password="")
