@@ -30,7 +30,7 @@ fi
 
 . deploy/local/lib/test-tools.sh
 merge=$(caucus_find_profdata)
-caucus_require_python
+caucus_require_toolchains
 
 say "1 of 3: building an instrumented binary"
 counting=$(realpath -m "$CARGO_TARGET_DIR")/counting

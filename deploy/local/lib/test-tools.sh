@@ -73,9 +73,10 @@ caucus_install_zookeeper() {
 }
 
 # The compatibility tests use the latest ZooKeeper, its clients and Kafka.
-caucus_install_java() {
+caucus_require_java() {
     command -v mvn >/dev/null && command -v javac >/dev/null && return
-    caucus_install maven default-jdk-headless
+    echo "Java 25 or Maven is missing; deploy/local/toolchains installs both" >&2
+    return 2
 }
 
 # Downloads the dependencies of a directory's pom.xml once per machine, and prints their location.
@@ -106,19 +107,20 @@ caucus_install_browser() {
     command -v chromium >/dev/null || caucus_install chromium
 }
 
-# Debian's Python is too old, so the scripts cannot install it.
-caucus_require_python() {
-    local required
-    required=$(<.python-version)
-    python3 -c "import sys; sys.exit(sys.version_info < (${required/./, }))" 2>/dev/null && return
-    echo "error: python3 must be at least Python $required; deploy/local/toolchains installs it" >&2
+# Debian's GCC and Python are too old, so the scripts cannot install them as packages.
+caucus_require_toolchains() {
+    local python
+    python=$(<.python-version)
+    [ "$(c++ -dumpversion | cut -d. -f1)" -ge 16 ] 2>/dev/null \
+        && python3 -c "import sys; sys.exit(sys.version_info < (${python/./, }))" 2>/dev/null && return
+    echo "error: GCC 16 and Python $python are required; deploy/local/toolchains installs them" >&2
     return 2
 }
 
 # Installs the prerequisites of the fast tier: no service, no browser and no further toolchain.
 caucus_install_test_tools() {
     local missing=() packages=()
-    caucus_require_python || return
+    caucus_require_toolchains || return
     # A real etcd and its clients are the reference of the compatibility tests.
     command -v etcdctl >/dev/null || packages+=(etcd-client)
     /usr/bin/python3 -c 'import etcd3' 2>/dev/null || packages+=(python3-etcd3)
@@ -141,7 +143,7 @@ caucus_install_full_tools() {
     caucus_install_go || missing+=(Go)
     caucus_install_zookeeper || missing+=(ZooKeeper)
     /usr/bin/python3 -c 'import kazoo' 2>/dev/null || caucus_install python3-kazoo || missing+=(kazoo)
-    if caucus_install_java && CAUCUS_TEST_ZOOKEEPER=$(caucus_jars tests/suites/clients/java) \
+    if caucus_require_java && CAUCUS_TEST_ZOOKEEPER=$(caucus_jars tests/suites/clients/java) \
         && CAUCUS_TEST_KAFKA=$(caucus_jars tests/suites/clients/java/kafka); then
         export CAUCUS_TEST_ZOOKEEPER CAUCUS_TEST_KAFKA
     else

@@ -12,9 +12,10 @@ const UTILITIES: &str = "awk basename bash cat chmod cksum cp cut dirname env fi
                          paste realpath rm sed sha256sum sort tail timeout touch tr wc";
 
 /// A Debian machine with the build tools. `packages/NAME` marks an installed package, and `units/NAME` a systemd unit.
-const FAKES: [(&str, &str); 10] = [
+const FAKES: [(&str, &str); 11] = [
     ("id", "echo 0"),
-    ("c++", ""),
+    ("c++", "echo 16.2.0"),
+    ("javac", ""),
     ("curl", ""),
     ("python3", ""),
     ("npm", ""),

@@ -125,15 +125,13 @@ fn the_test_command_installs_no_service_and_no_browser() {
 }
 
 #[test]
-fn the_test_command_refuses_an_old_python_before_it_installs_anything() {
-    let sandbox = Sandbox::new();
-    sandbox.command("python3", "exit 1");
-    let run = sandbox.run("deploy/local/test");
-    assert!(
-        run.fails_with("must be at least Python 3.")
-            .calls
-            .is_empty()
-    );
+fn the_test_command_refuses_an_old_toolchain_before_it_installs_anything() {
+    for (program, old) in [("python3", "exit 1"), ("c++", "echo 12")] {
+        let sandbox = Sandbox::new();
+        sandbox.command(program, old);
+        let run = sandbox.run("deploy/local/test");
+        assert!(run.fails_with("GCC 16 and Python 3.").calls.is_empty());
+    }
 }
 
 #[test]

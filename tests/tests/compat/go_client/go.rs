@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 /// The minimum Go minor version, as in the modules' `go.mod`.
-const MINOR_MIN: u32 = 26;
+const MINOR_MIN: u32 = 27;
 
 /// Builds a package of a module under `tests/`. Returns an error if the host lacks a prerequisite. Panics if the
 /// program does not compile.
