@@ -23,7 +23,8 @@ fn nodejs_etcd_client_works_with_tls_and_auth() {
     ] {
         guarded.run(args).succeeds();
     }
-    let endpoints = guarded.endpoints.clone();
+    // The client sends its host as the TLS server name, for which Node.js refuses an IP address.
+    let endpoints = guarded.endpoints.replace("127.0.0.1", "localhost");
     run(Command::new(script())
         .args(["--etcd3", &endpoints])
         .arg(&guarded.ca)
