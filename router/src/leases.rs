@@ -3,6 +3,7 @@
 //!
 //! The id determines the home (`Ring::lease_vnode`), so a caller that chooses the id also chooses the home.
 
+mod deletion;
 mod listing;
 
 use std::collections::{BTreeMap, HashMap};
@@ -279,7 +280,6 @@ impl Router {
     }
 
     /// Revokes a lease, and returns the revision of its keys' deletion. When this returns, none of them is visible.
-    /// If the router had to repeat the request after the deletion, the revision is a later one.
     pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<Revision, LeaseError> {
         self.revoke_checked(id, None, deadline).await
     }
@@ -316,7 +316,10 @@ impl Router {
         match reply {
             // A leader of an earlier release reports only its highest revision.
             Some(ReplyBody::Outcome(outcome)) if outcome.revision == 0 => Ok(self.highest()),
-            Some(ReplyBody::Outcome(outcome)) => Ok(Revision(outcome.revision)),
+            Some(ReplyBody::Outcome(outcome)) => {
+                let revisions = outcome.found_revision..=outcome.revision;
+                Ok(self.deletion_revision(id, revisions, deadline).await)
+            }
             Some(ReplyBody::Leases(_)) => Err(LeaseError::NotFound),
             _ => Err(unexpected_reply(Outcome::Unknown).into()),
         }

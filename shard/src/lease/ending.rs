@@ -16,6 +16,7 @@
 //! replace. Larger sets are deleted in chunks. The lease is reported as gone only afterwards.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use caucus_api::shard::lease_call::Call;
@@ -59,8 +60,8 @@ impl Lessor {
     /// Ends leases, skipping those that are gone. Safe to restart at any step. If the batch has more keys than one
     /// transaction can remove, some leases remain afterwards.
     ///
-    /// For a single lease, returns the revision that deleted its last keys, or that removed a lease without keys. If an
-    /// earlier attempt of the same request has deleted them, the revision is a later one. `None` means that the lease is
+    /// For a single lease, returns the revision that deleted its last keys, or that removed a lease without keys. After an
+    /// earlier attempt of the same request, that revision is only known to lie in a range. `None` means that the lease is
     /// gone, and that this revocation has not ended it: another request or the expiry has logged BEGIN, or a revocation
     /// without a request ID has found the lease ending and without keys.
     ///
@@ -71,8 +72,8 @@ impl Lessor {
         leases: &[LeaseToEnd],
         cause: EndCause,
         deadline: Instant,
-    ) -> Result<Option<u64>, Failure> {
-        let (mut by_steps, mut first_step) = (false, None::<u64>);
+    ) -> Result<Option<RangeInclusive<u64>>, Failure> {
+        let (mut by_steps, mut first_step, mut is_retry) = (false, None::<u64>, false);
         let (mut request, awaits_copies) = match cause {
             EndCause::Expiry => (None, false),
             EndCause::Revocation(request) => (request, true),
@@ -100,8 +101,11 @@ impl Lessor {
                 if has_id && first_step.is_none() {
                     return Ok(None);
                 }
+                if let Some(first) = first_step.filter(|_| is_retry) {
+                    return Ok(Some(self.revisions_since(first)));
+                }
                 let last_step = first_step.map(|first| first.max(later.end));
-                return Ok(later.removal.or(last_step));
+                return Ok(later.removal.or(last_step).map(|it| it..=it));
             }
             if planted::fails(planted::LEASE_ENDING) {
                 return Err(over());
@@ -119,9 +123,11 @@ impl Lessor {
             match done.problem.map(|problem| problem.kind()) {
                 // An earlier attempt has revoked a previous lease with the same ID.
                 None if request.is_some() && done.forgotten && done.revision < grant => {
-                    return Ok(Some(self.revision_after(done.revision)));
+                    return Ok(Some(self.revisions_since(done.revision)));
                 }
-                None => (first_step, request) = (Some(done.revision), None),
+                None => {
+                    (first_step, is_retry, request) = (Some(done.revision), done.forgotten, None)
+                }
                 // Another request or the expiry has ended the lease. This request only completes the deletion.
                 Some(ProblemKind::LeaseNotFound) if request.is_some() => request = None,
                 // A key was attached concurrently, or the transaction is too large. Neither prevents BEGIN.
@@ -135,9 +141,9 @@ impl Lessor {
         }
     }
 
-    /// Returns a revision at or above all steps of a completed revocation, given the revision of its first step.
-    pub(super) fn revision_after(&self, first_step: u64) -> u64 {
-        first_step.max(self.replica.published.view().highest)
+    /// Returns a range with all steps of a completed revocation, given the revision of its first step.
+    pub(super) fn revisions_since(&self, first_step: u64) -> RangeInclusive<u64> {
+        first_step..=first_step.max(self.replica.published.view().highest)
     }
 
     pub(super) fn lease(&self, id: u64, grant: u64) -> Option<Lease> {

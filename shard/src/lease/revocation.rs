@@ -4,6 +4,7 @@
 //! vnode, so any later leader of that vnode recognizes a retry. A request that finds the lease ending records no ID: it
 //! completes the deletion, and then reports the lease as missing.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use caucus_api::shard::{CheckedLease, Lease, Leases, NoOpMode, Outcome, RequestId};
@@ -45,8 +46,9 @@ impl Lessor {
             deletion = self.earlier_revocation(term, id, request, deadline).await?;
         }
         Ok(match deletion {
-            Some(revision) => ReplyBody::Outcome(Outcome {
-                revision,
+            Some(revisions) => ReplyBody::Outcome(Outcome {
+                found_revision: *revisions.start(),
+                revision: *revisions.end(),
                 ..Outcome::default()
             }),
             None => ReplyBody::Leases(Leases::default()),
@@ -83,15 +85,15 @@ impl Lessor {
         self.settle();
     }
 
-    /// Returns a revision at which the lease's keys are gone, if an earlier attempt of the request has ended the lease. The
-    /// step matches no lease, so the group rejects it unless it is a duplicate.
+    /// Returns a range with the revision of the keys' deletion, if an earlier attempt of the request has ended the lease.
+    /// The step matches no lease, so the group rejects it unless it is a duplicate.
     async fn earlier_revocation(
         &self,
         term: u64,
         id: u64,
         request: RequestId,
         deadline: Instant,
-    ) -> Result<Option<u64>, Failure> {
+    ) -> Result<Option<RangeInclusive<u64>>, Failure> {
         let probe = all(vec![step(LeaseStepKind::Begin, id, NO_GRANT)]);
         let done = self
             .txns
@@ -105,7 +107,7 @@ impl Lessor {
         self.are_at_home([id])?;
         match lease.is_some_and(|lease| lease.grant < done.revision) {
             true => Err(unknown(over())),
-            false => Ok(Some(self.revision_after(done.revision))),
+            false => Ok(Some(self.revisions_since(done.revision))),
         }
     }
 }

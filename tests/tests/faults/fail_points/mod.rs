@@ -5,6 +5,7 @@
 //! All fail points are armed, and a fail point that no node reaches fails these tests.
 
 mod crashes;
+mod revocations;
 mod stalls;
 mod traffic;
 mod transactions;

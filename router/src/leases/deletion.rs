@@ -1,0 +1,73 @@
+//! Finds the revision at which a repeated revocation has deleted its keys (protocols.md §8).
+//!
+//! No group records that revision, because a new leader or the expiry can complete a revocation.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use bytes::Bytes;
+use caucus_ring::Revision;
+use tokio::time::{Instant, timeout_at};
+
+use crate::Router;
+use crate::watch::{WatchSpec, WatchUpdate};
+
+/// The search reads every group, but the revocation has succeeded and must not wait long for an unrelated one.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Router {
+    /// Returns the revision at which a revoked lease has lost its last key, or the range's end if the history is unavailable.
+    /// The range starts at 0 if its group runs an earlier release.
+    pub(super) async fn deletion_revision(
+        &self,
+        id: u64,
+        revisions: RangeInclusive<u64>,
+        deadline: Instant,
+    ) -> Revision {
+        let (first, last) = revisions.into_inner();
+        if first == 0 || first == last {
+            return Revision(last);
+        }
+        // The other half of the remaining time is for the response.
+        let now = Instant::now();
+        let deadline = now + SEARCH_TIMEOUT.min((deadline - now) / 2);
+        let search = Box::pin(self.last_detachment(id, first, last, deadline));
+        let found = timeout_at(deadline, search).await;
+        Revision(found.ok().flatten().unwrap_or(last))
+    }
+
+    /// Returns the last revision from `first` to `last` that changes a key of the lease, or `first` if none does.
+    async fn last_detachment(
+        &self,
+        id: u64,
+        first: u64,
+        last: u64,
+        deadline: Instant,
+    ) -> Option<u64> {
+        let spec = WatchSpec {
+            end: Some(Bytes::new()),
+            from: Some(Revision(first + 1)),
+            strict: true,
+            previous: true,
+            ..WatchSpec::default()
+        };
+        let (mut watches, mut found) = (self.watches(), first);
+        watches.open(0, &spec, deadline).await.ok()?;
+        watches.reach(0, Revision(last));
+        loop {
+            let WatchUpdate::Events { events, through } = watches.next().await.update else {
+                return None;
+            };
+            for event in events {
+                // A later lease can have the same ID.
+                let previous = event.previous.as_ref();
+                if previous.is_some_and(|it| it.lease == id && it.lease_grant < first) {
+                    found = event.revision;
+                }
+            }
+            if through >= last {
+                return Some(found);
+            }
+        }
+    }
+}
