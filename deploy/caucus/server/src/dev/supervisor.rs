@@ -5,8 +5,9 @@ use std::time::Duration;
 use caucus_process::fatal::Fatal;
 use caucus_process::log_queue::STDERR;
 use caucus_process::stdout::print_bytes;
-use caucus_sdk::{ClientFiles, Endpoints, Identity};
+use caucus_sdk::{Ask, ClientFiles, Endpoints, Identity};
 use caucus_sync::watch;
+use http::Method;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -19,6 +20,8 @@ use crate::rejoin::{ID_REFUSALS, REMOVED};
 /// The interval between readiness probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for which ready nodes wait for their remaining groups. A cluster must also start with a lost group.
+const GROUPS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that nodes get for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -191,4 +194,14 @@ async fn all_ready(endpoints: &Endpoints) {
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }
+    // A node is ready as soon as one group serves, but a script that starts at once may need all of them.
+    let request = Ask::new(Method::GET, "/readyz/linearizable_read".to_owned());
+    let all_groups = async {
+        for index in 0..endpoints.len() {
+            while endpoints.attempt(index, &request).await.is_err() {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+            }
+        }
+    };
+    _ = timeout(GROUPS_TIMEOUT, all_groups).await;
 }
