@@ -29,6 +29,8 @@ use crate::route::RoutingTable;
 use crate::router::{IDS_MAX, unexpected_reply};
 use crate::{IdempotencyKey, Outcome, Router, Transacted};
 
+pub use deletion::Revoked;
+
 /// The maximum number of ids that one grant generates to find an available home group.
 const DRAWS_MAX: usize = 64;
 
@@ -281,16 +283,17 @@ impl Router {
 
     /// Revokes a lease, and returns the revision of its keys' deletion. When this returns, none of them is visible.
     pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<Revision, LeaseError> {
-        self.revoke_checked(id, None, deadline).await
+        let revoked = self.revoke_checked(id, None, deadline).await?;
+        Ok(self.deletion_revision(revoked, deadline).await)
     }
 
-    /// Like [`revoke`](Self::revoke). From format level 13, a lease with another revision than `grant` counts as missing.
+    /// Revokes a lease. From format level 13, a lease with another revision than `grant` counts as missing.
     pub async fn revoke_checked(
         &self,
         id: u64,
         grant: Option<Revision>,
         deadline: Instant,
-    ) -> Result<Revision, LeaseError> {
+    ) -> Result<Revoked, LeaseError> {
         let supports = |level| self.map().is_some_and(|map| map.pending().supports(level));
         let grant = grant.filter(|_| supports(FormatLevel::Release0_5));
         let mut ids = 1;
@@ -313,16 +316,14 @@ impl Router {
             }
             ids += 1;
         };
-        match reply {
+        let revisions = match reply {
             // A leader of an earlier release reports only its highest revision.
-            Some(ReplyBody::Outcome(outcome)) if outcome.revision == 0 => Ok(self.highest()),
-            Some(ReplyBody::Outcome(outcome)) => {
-                let revisions = outcome.found_revision..=outcome.revision;
-                Ok(self.deletion_revision(id, revisions, deadline).await)
-            }
-            Some(ReplyBody::Leases(_)) => Err(LeaseError::NotFound),
-            _ => Err(unexpected_reply(Outcome::Unknown).into()),
-        }
+            Some(ReplyBody::Outcome(outcome)) if outcome.revision == 0 => 0..=self.highest().0,
+            Some(ReplyBody::Outcome(outcome)) => outcome.found_revision..=outcome.revision,
+            Some(ReplyBody::Leases(_)) => return Err(LeaseError::NotFound),
+            _ => return Err(unexpected_reply(Outcome::Unknown).into()),
+        };
+        Ok(Revoked { id, revisions })
     }
 
     /// Sends a call to the home of a lease, and returns the group that has responded. Every call must be safe to repeat.

@@ -96,7 +96,7 @@ pub use granted::PlacementFacts;
 pub use hint::NodeHint;
 pub use idempotency_key::IdempotencyKey;
 pub use latches::{LatchMode, LatchProgress};
-pub use leases::{Granted, LeaseError, LeaseStatus};
+pub use leases::{Granted, LeaseError, LeaseStatus, Revoked};
 pub use list::{Listing, Page, ReadCoalescer};
 pub use metrics::describe as describe_metrics;
 pub use partial_read::PartialRead;

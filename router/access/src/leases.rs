@@ -27,6 +27,7 @@ use caucus_api::{LeaseStepKind, TxnOp, WriteAction};
 use caucus_ring::{FormatLevel, Revision};
 use caucus_router::{
     Completion, Denial, Error, Granted, IdempotencyKey, LeaseError, LeaseStatus, Outcome, Reason,
+    Revoked,
 };
 use futures::future::BoxFuture;
 use futures::future::{join_all, try_join_all};
@@ -295,8 +296,8 @@ impl Frontend {
         Ok(visible)
     }
 
-    /// Revokes a lease that the principal may use, and returns the revision that deleted its keys.
-    pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<Revision, LeaseError> {
+    /// Revokes a lease that the principal may use.
+    pub async fn revoke(&self, id: u64, deadline: Instant) -> Result<Revoked, LeaseError> {
         self.enter_upkeep(Upkeep::Release, deadline).await?;
         let mut grant = None;
         if !self.may_use_all_leases() {
@@ -305,6 +306,12 @@ impl Frontend {
         }
         self.check_effect(|| StoreEffect::Removes)?;
         self.revoke_allowed(id, grant, deadline).await
+    }
+
+    /// Returns the revision that deleted the keys of a revoked lease. After an internal retry, this reads the history.
+    pub async fn deletion_revision(&self, revoked: Revoked, deadline: Instant) -> Revision {
+        let router = &self.shared.router;
+        router.deletion_revision(revoked, deadline).await
     }
 
     /// Revokes the lease of a recipe after its key was deleted. The deletion is applied already, so a lease that the principal
@@ -336,7 +343,7 @@ impl Frontend {
         id: u64,
         grant: Option<Revision>,
         deadline: Instant,
-    ) -> Result<Revision, LeaseError> {
+    ) -> Result<Revoked, LeaseError> {
         let draft = self.draft("revoke_lease", || id.to_string().into());
         let line = self.admit_change(draft, deadline).await?;
         let work = self.shared.router.revoke_checked(id, grant, deadline);

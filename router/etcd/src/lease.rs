@@ -196,8 +196,11 @@ impl Lease for EtcdServices {
             }
             self.learn_term(deadline).await?;
             let revoked = self.frontend.revoke(request.id as u64, deadline).await;
+            let revision = self
+                .frontend
+                .deletion_revision(revoked.map_err(not_leased)?, deadline);
             Ok(LeaseRevokeResponse {
-                header: Some(self.header(revoked.map_err(not_leased)?)),
+                header: Some(self.header(revision.await)),
             })
         };
         self.measured(EtcdCall::LeaseRevoke, work).await

@@ -15,16 +15,18 @@ use crate::watch::{WatchSpec, WatchUpdate};
 /// The search reads every group, but the revocation has succeeded and must not wait long for an unrelated one.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A successful revocation. [`Router::deletion_revision`] returns its revision.
+#[derive(Debug)]
+pub struct Revoked {
+    pub(super) id: u64,
+    /// The revisions that can have deleted the keys. The range starts at 0 if the group runs an earlier release.
+    pub(super) revisions: RangeInclusive<u64>,
+}
+
 impl Router {
-    /// Returns the revision at which a revoked lease has lost its last key, or the range's end if the history is unavailable.
-    /// The range starts at 0 if its group runs an earlier release.
-    pub(super) async fn deletion_revision(
-        &self,
-        id: u64,
-        revisions: RangeInclusive<u64>,
-        deadline: Instant,
-    ) -> Revision {
-        let (first, last) = revisions.into_inner();
+    /// Returns the revision at which a revoked lease has lost its last key, or a later one if the history is unavailable.
+    pub async fn deletion_revision(&self, revoked: Revoked, deadline: Instant) -> Revision {
+        let (id, (first, last)) = (revoked.id, revoked.revisions.into_inner());
         if first == 0 || first == last {
             return Revision(last);
         }
@@ -47,7 +49,6 @@ impl Router {
         let spec = WatchSpec {
             end: Some(Bytes::new()),
             from: Some(Revision(first + 1)),
-            strict: true,
             previous: true,
             ..WatchSpec::default()
         };

@@ -47,11 +47,22 @@ pub(super) enum EndCause {
     Revocation(Option<RequestId>),
 }
 
+/// The entry with which a lease began to end.
+struct FirstStep {
+    revision: u64,
+    /// Whether an earlier attempt of the request has logged the entry.
+    is_duplicate: bool,
+    /// Whether the entry is BEGIN, which deletes no key.
+    is_begin: bool,
+}
+
 /// The revisions of the steps that follow BEGIN.
 #[derive(Default)]
 struct LaterSteps {
     /// The last removal of keys, if any were left.
     removal: Option<u64>,
+    /// Whether that removal covered all keys that were left.
+    is_complete: bool,
     /// END, or 0 if no lease needed it.
     end: u64,
 }
@@ -73,7 +84,7 @@ impl Lessor {
         cause: EndCause,
         deadline: Instant,
     ) -> Result<Option<RangeInclusive<u64>>, Failure> {
-        let (mut by_steps, mut first_step, mut is_retry) = (false, None::<u64>, false);
+        let (mut by_steps, mut first_step) = (false, None);
         let (mut request, awaits_copies) = match cause {
             EndCause::Expiry => (None, false),
             EndCause::Revocation(request) => (request, true),
@@ -101,16 +112,16 @@ impl Lessor {
                 if has_id && first_step.is_none() {
                     return Ok(None);
                 }
-                if let Some(first) = first_step.filter(|_| is_retry) {
-                    return Ok(Some(self.revisions_since(first)));
-                }
-                let last_step = first_step.map(|first| first.max(later.end));
-                return Ok(later.removal.or(last_step).map(|it| it..=it));
+                return Ok(match first_step {
+                    Some(first) => Some(self.deletion(&first, &later)),
+                    None => later.removal.map(|it| it..=it),
+                });
             }
             if planted::fails(planted::LEASE_ENDING) {
                 return Err(over());
             }
             let (txns, (id, grant)) = (&self.txns, leases[0]);
+            let is_begin = first == [step(LeaseStepKind::Begin, id, grant)];
             let done = match request {
                 Some(request) => {
                     let first = unless_ending((id, grant), first);
@@ -126,7 +137,12 @@ impl Lessor {
                     return Ok(Some(self.revisions_since(done.revision)));
                 }
                 None => {
-                    (first_step, is_retry, request) = (Some(done.revision), done.forgotten, None)
+                    request = None;
+                    first_step = Some(FirstStep {
+                        revision: done.revision,
+                        is_duplicate: done.forgotten,
+                        is_begin,
+                    });
                 }
                 // Another request or the expiry has ended the lease. This request only completes the deletion.
                 Some(ProblemKind::LeaseNotFound) if request.is_some() => request = None,
@@ -138,6 +154,20 @@ impl Lessor {
                 ) => by_steps = true,
                 Some(_) => did(&done)?,
             }
+        }
+    }
+
+    /// Returns the revisions at which a lease can have lost its last keys.
+    fn deletion(&self, first: &FirstStep, later: &LaterSteps) -> RangeInclusive<u64> {
+        let has_ended_elsewhere = first.is_begin && later.end == 0;
+        if !first.is_duplicate && !has_ended_elsewhere {
+            let revision = later.removal.unwrap_or(first.revision.max(later.end));
+            return revision..=revision;
+        }
+        match later.removal.filter(|_| later.is_complete) {
+            // The removal of a former leader may have come first.
+            Some(removal) => first.revision..=removal,
+            None => self.revisions_since(first.revision),
         }
     }
 
@@ -208,7 +238,7 @@ impl Lessor {
                     }
                     Some(_) | None => did(&done)?,
                 }
-                steps.removal = Some(done.revision);
+                (steps.removal, steps.is_complete) = (Some(done.revision), whole > 0);
             }
             if whole > 0 {
                 let ended = self.log_end(term, &leases[..whole], awaits_copies, deadline);

@@ -146,7 +146,7 @@ fn text_that_libraries_treat_specially(client: &mut Client) {
     let put = format!(r#"{{"key": "special", "value": {VALUE}, "content_type": "{TYPE}"}}"#);
     let txn = format!(r#"{{"then": [{{"put": {put}}}]}}"#);
     done(client, ("POST", "/v1/txn"), &txn);
-    let stored = client.get("/v1/kv/special");
+    let stored = client.get("/v1/kv/special?raw");
     assert_eq!(stored.text(), VALUE);
     assert_eq!(stored.header("content-type"), Some(TYPE));
 }

@@ -116,8 +116,9 @@ async fn get(call: HttpCall<'_>, lease: &str) -> Result<Reply<LeaseWithKeys>, Pr
 }
 
 async fn revoke(call: HttpCall<'_>, lease: &str) -> Result<Answer, Problem> {
-    let revision = call.frontend.revoke(id(lease)?, call.deadline).await?;
-    Ok(reply::done_at(revision))
+    let revoked = call.frontend.revoke(id(lease)?, call.deadline).await?;
+    let revision = call.frontend.deletion_revision(revoked, call.deadline);
+    Ok(reply::done_at(revision.await))
 }
 
 async fn keep_alive(call: HttpCall<'_>, lease: &str) -> Result<Reply<LeaseAlive>, Problem> {

@@ -35,7 +35,7 @@ fn revoke_a_lease(client: &mut Client, directories: usize) {
 fn a_repeated_revocation_reports_the_revision_of_its_deletion() {
     for directories in [1, 8] {
         let options = Options::nodes(3).armed(&armed(VICTIM, &LEASE_ENDED, "die"));
-        let mut cluster = DevCluster::start(options.set("http.request_timeout_ms=30000"));
+        let cluster = DevCluster::start(options.set("http.request_timeout_ms=30000"));
         let (mut client, mut writer) = (cluster.client(1), cluster.client(3));
         let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
