@@ -23,8 +23,10 @@ fn revoke_a_lease(client: &mut Client, directories: usize) {
             .put(&format!("{key}?lease={lease}"), &json!(1))
             .done();
     }
-    let revoked = client.delete(&format!("/v1/leases/{lease}")).done();
-    let revision = revoked["revision"].as_u64().expect("a revision");
+    let revoked = client.delete(&format!("/v1/leases/{lease}"));
+    assert_eq!(revoked.status, 204, "{}", revoked.text());
+    let revision = revoked.header("caucus-revision").expect("a revision");
+    let revision: u64 = revision.parse().expect("a number");
     for key in &keys {
         let mut status_at = |at: u64| client.get(&format!("{key}?revision={at}")).status;
         assert_eq!((status_at(revision - 1), status_at(revision)), (200, 404));
