@@ -38,6 +38,8 @@ const KEYS_MAX: usize = 1000;
 
 /// A lease to end: its id and its grant revision.
 pub(super) type LeaseToEnd = (u64, u64);
+/// A lease that is past BEGIN, with its id.
+type BegunLease = (u64, Lease);
 
 /// The reason why leases end.
 #[derive(Clone, Copy)]
@@ -91,17 +93,7 @@ impl Lessor {
         };
         let has_id = request.is_some();
         loop {
-            let (mut first, mut begun) = (Vec::new(), Vec::new());
-            for &(id, grant) in leases {
-                let Some(lease) = self.lease(id, grant) else {
-                    continue;
-                };
-                // A request proposes BEGIN for an ending lease too, because only a duplicate then passes.
-                match lease.ends && request.is_none() {
-                    true => begun.push((id, lease)),
-                    false => first.extend(self.first(id, &lease, first.len(), by_steps)?),
-                }
-            }
+            let (first, begun) = self.plan(leases, request.is_some(), by_steps)?;
             if first.is_empty() {
                 if has_id && begun.is_empty() {
                     // The lease may be missing because its home has moved, and may still have keys.
@@ -109,11 +101,9 @@ impl Lessor {
                 }
                 let later = self.end_begun(term, &begun, awaits_copies, deadline);
                 let later = later.await.map_err(later_step_failure)?;
-                if has_id && first_step.is_none() {
-                    return Ok(None);
-                }
                 return Ok(match first_step {
                     Some(first) => Some(self.deletion(&first, &later)),
+                    None if has_id => None,
                     None => later.removal.map(|it| it..=it),
                 });
             }
@@ -155,6 +145,27 @@ impl Lessor {
                 Some(_) => did(&done)?,
             }
         }
+    }
+
+    /// Returns the operations of the next entry, and the leases that are past BEGIN.
+    fn plan(
+        &self,
+        leases: &[LeaseToEnd],
+        has_request: bool,
+        by_steps: bool,
+    ) -> Result<(Vec<Operation>, Vec<BegunLease>), Failure> {
+        let (mut first, mut begun) = (Vec::new(), Vec::new());
+        for &(id, grant) in leases {
+            let Some(lease) = self.lease(id, grant) else {
+                continue;
+            };
+            // A request proposes BEGIN for an ending lease too, because only a duplicate then passes.
+            match lease.ends && !has_request {
+                true => begun.push((id, lease)),
+                false => first.extend(self.first(id, &lease, first.len(), by_steps)?),
+            }
+        }
+        Ok((first, begun))
     }
 
     /// Returns the revisions at which a lease can have lost its last keys.
@@ -213,7 +224,7 @@ impl Lessor {
     async fn end_begun(
         &self,
         term: u64,
-        mut leases: &[(u64, Lease)],
+        mut leases: &[BegunLease],
         awaits_copies: bool,
         deadline: Instant,
     ) -> Result<LaterSteps, Failure> {
@@ -255,7 +266,7 @@ impl Lessor {
     async fn log_end(
         &self,
         term: u64,
-        leases: &[(u64, Lease)],
+        leases: &[BegunLease],
         awaits_copies: bool,
         deadline: Instant,
     ) -> Result<u64, Failure> {
@@ -280,7 +291,7 @@ impl Lessor {
     }
 
     /// Closes the leases in all registered groups, so that no more keys can be attached there.
-    async fn close(&self, leases: &[(u64, Lease)], deadline: Instant) -> Result<(), Failure> {
+    async fn close(&self, leases: &[BegunLease], deadline: Instant) -> Result<(), Failure> {
         let groups = leases.iter().flat_map(|(_, lease)| lease.groups.clone());
         let groups: BTreeSet<u32> = groups.filter(|group| !self.txns.is_gone(*group)).collect();
         let closing = groups.iter().map(|group| {
