@@ -189,8 +189,17 @@ fn a_probe_applies_only_to_its_registration(client: &mut Client) {
         .expect("the probe waits");
     let (mut new, _) = listener.accept().expect("the second probe");
     assert_ne!(client.get("/v1/services/s/one").done()["note"], "HTTP 200");
+    // The registration of a critical instance can cancel its probe, so the instance first leaves that status.
+    new.write_all(b"HTTP/1.1 429 Too Many Requests\r\n\r\n")
+        .expect("the probe waits");
+    wait_until("the result for the new target", LIMIT, || {
+        client.get("/v1/services/s/one").done()["note"] == "HTTP 429"
+    });
     register(client, "/new", "b");
-    new.write_all(b"HTTP/1.1 200 OK\r\n\r\n")
+    let (mut third, _) = listener.accept().expect("the third probe");
+    register(client, "/new", "c");
+    third
+        .write_all(b"HTTP/1.1 200 OK\r\n\r\n")
         .expect("the probe waits");
     wait_until("the result for an unchanged target", LIMIT, || {
         client.get("/v1/services/s/one").done()["note"] == "HTTP 200"
