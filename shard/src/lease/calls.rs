@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{
-    Attached, AttachedKey, AttachedTo, CheckedLease, LeaseCall, LeaseNow, Leases, NoOpMode,
+    Attached, AttachedKey, AttachedTo, CheckedLease, Lease, LeaseCall, LeaseNow, Leases, NoOpMode,
 };
 use caucus_api::{Failure, LeaseStepKind, ReplyBody, limits};
 use caucus_metrics::overload::{RequestQueue, ShedCause};
@@ -134,6 +134,17 @@ impl Lessor {
         let scope = self.replica.published.view().scope.clone();
         match ids.into_iter().all(|id| is_served(&scope, id)) {
             true => Ok(()),
+            false => Err(Failure::Moved { epoch: 0 }),
+        }
+    }
+
+    /// Looks up a lease, and fails with `Moved` unless this group has been its home throughout the lookup.
+    pub(super) fn lease_at_home(&self, id: u64) -> Result<Option<Lease>, Failure> {
+        let published = &self.replica.published;
+        let scope = published.view().scope.clone();
+        let lease = published.leases().get(id);
+        match is_served(&scope, id) && Arc::ptr_eq(&scope, &published.view().scope) {
+            true => Ok(lease),
             false => Err(Failure::Moved { epoch: 0 }),
         }
     }

@@ -43,7 +43,7 @@ type BegunLease = (u64, Lease);
 
 /// The reason why leases end.
 #[derive(Clone, Copy)]
-pub(super) enum EndCause {
+pub(crate) enum EndCause {
     Expiry,
     /// A client revokes a single lease. From format level 14, the request has an ID.
     Revocation(Option<RequestId>),
@@ -56,6 +56,13 @@ struct FirstStep {
     is_duplicate: bool,
     /// Whether the entry is BEGIN, which deletes no key.
     is_begin: bool,
+}
+
+impl FirstStep {
+    /// Whether this attempt has deleted the lease and all of its keys with one entry.
+    fn is_own_drop(&self) -> bool {
+        !self.is_begin && !self.is_duplicate
+    }
 }
 
 /// The revisions of the steps that follow BEGIN.
@@ -79,7 +86,7 @@ impl Lessor {
     /// without a request ID has found the lease ending and without keys.
     ///
     /// Only the rejection of the request's own ID fails with [`Failure::Expired`].
-    pub(super) async fn end(
+    pub(crate) async fn end(
         &self,
         term: u64,
         leases: &[LeaseToEnd],
@@ -95,9 +102,9 @@ impl Lessor {
         loop {
             let (first, begun) = self.plan(leases, request.is_some(), by_steps)?;
             if first.is_empty() {
-                if has_id && begun.is_empty() {
-                    // The lease may be missing because its home has moved, and may still have keys.
-                    self.are_at_home(leases.iter().map(|(id, _)| *id))?;
+                let is_dropped = first_step.as_ref().is_some_and(FirstStep::is_own_drop);
+                if awaits_copies && begun.is_empty() && !is_dropped {
+                    self.confirm_end(leases[0]).await?;
                 }
                 let later = self.end_begun(term, &begun, awaits_copies, deadline);
                 let later = later.await.map_err(later_step_failure)?;
@@ -144,6 +151,16 @@ impl Lessor {
                 ) => by_steps = true,
                 Some(_) => did(&done)?,
             }
+        }
+    }
+
+    /// Confirms that a missing lease has ended. A lease that is missing because its home has moved may still have keys.
+    async fn confirm_end(&self, (id, grant): LeaseToEnd) -> Result<(), Failure> {
+        // A former leader can apply a whole move in one round, which evicts the lease before it publishes the scope.
+        self.replica.confirm().await?;
+        match self.lease_at_home(id)? {
+            Some(lease) if lease.grant == grant => Err(Failure::Moved { epoch: 0 }),
+            Some(_) | None => Ok(()),
         }
     }
 

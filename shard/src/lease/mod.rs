@@ -38,6 +38,7 @@ use caucus_sync::{Mutex, watch};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
 
+pub(crate) use self::ending::EndCause;
 use self::expiry::{Due, ExpiryQueue};
 use crate::replica::LocalReplica;
 use crate::txn::TxnCoordinator;

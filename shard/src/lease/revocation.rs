@@ -11,8 +11,7 @@ use caucus_api::shard::{CheckedLease, Lease, Leases, NoOpMode, Outcome, RequestI
 use caucus_api::{Failure, LeaseStepKind, ReplyBody};
 use tokio::time::Instant;
 
-use super::ending::EndCause;
-use super::{Lessor, all, over, step};
+use super::{EndCause, Lessor, all, over, step};
 use crate::txn::unknown;
 
 /// A grant revision that no lease has.
@@ -103,8 +102,7 @@ impl Lessor {
             return Ok(None);
         }
         // The lease may have been missing because its home was moving, and may still have keys.
-        let lease = self.replica.published.leases().get(id);
-        self.are_at_home([id])?;
+        let lease = self.lease_at_home(id)?;
         match lease.is_some_and(|lease| lease.grant < done.revision) {
             true => Err(unknown(over())),
             false => Ok(Some(self.revisions_since(done.revision))),

@@ -150,6 +150,11 @@ impl Shard {
     }
 
     #[cfg(test)]
+    pub(crate) fn lessor(&self, group: u32) -> Arc<Lessor> {
+        self.replicas()[&group].lessor.clone()
+    }
+
+    #[cfg(test)]
     pub(crate) fn reading(&self, group: u32) -> Arc<Reads> {
         self.replicas()[&group].reading.clone()
     }

@@ -10,9 +10,10 @@ use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{Failure, LeaseStepKind, ReplyBody, RequestBody, WriteAction};
 use caucus_ring::FormatLevel;
 use prost::Message;
-use tokio::time::{Duration, sleep, timeout};
+use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::support::{TestShardCluster, until, within, without_oracle_timeout};
+use crate::lease::EndCause;
 
 impl TestShardCluster {
     /// Sends a call to node 1 until the lessor of a group responds.
@@ -211,6 +212,42 @@ async fn the_new_home_of_a_lease_recognizes_the_retry_of_its_revocation() {
     until("the move", || target.view().taken == 1).await;
     assert!(cluster.revoke(2, revocation, NoOpMode::Execute).await >= Some(first));
     cluster.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revocation_fails_if_its_lease_has_moved_since_begin() {
+    for level in [FormatLevel::Release0_5, FormatLevel::Release0_6] {
+        let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
+        let (map, key) = (cluster.map(), cluster.key(1, 0));
+        let id = u64::from(map.ring().vnodes()) + u64::from(map.vnode(&key).0);
+        cluster
+            .grant_with_keys(id, std::slice::from_ref(&key))
+            .await;
+        let register = LeaseStep {
+            group: 2,
+            ..lease_step(LeaseStepKind::Register, id)
+        };
+        cluster
+            .execute_in(1, TxnBuilder::new().lease(register))
+            .await;
+        let shard = &cluster.nodes[&1].shard;
+        let (source, lessor) = (shard.published(1), shard.lessor(1));
+        let leases = [(id, source.leases().get(id).unwrap().grant)];
+        let request = cluster.revocation(id).request;
+        let cause = EndCause::Revocation(request.filter(|_| level == FormatLevel::Release0_6));
+        let term = cluster.group(1, 1).leadership().term;
+        let deadline = Instant::now() + Duration::from_secs(600);
+        let mut revocation = Box::pin(lessor.end(term, &leases, cause, deadline));
+
+        // The revocation proposes BEGIN, and does not run again until the move has ended. The mock deletes no key.
+        assert!(futures::poll!(&mut revocation).is_pending());
+        until("BEGIN", || source.leases().get(id).unwrap().ends).await;
+        cluster.start_move(1, &key);
+        until("the move", || source.leases().get(id).is_none()).await;
+        assert_eq!(shard.published(2).leases().with_keys(), [id]);
+        assert_eq!(revocation.await, Err(Failure::Moved { epoch: 0 }));
+        cluster.end().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
