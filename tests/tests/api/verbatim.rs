@@ -44,6 +44,7 @@ fn values_are_returned_verbatim() {
         a_key_called_history(&mut client),
         other_tags(&mut client),
         text_that_libraries_treat_specially(&mut client),
+        nested_markers_stop_no_node(&mut client),
     );
 }
 
@@ -149,6 +150,37 @@ fn text_that_libraries_treat_specially(client: &mut Client) {
     let stored = client.get("/v1/kv/special?raw");
     assert_eq!(stored.text(), VALUE);
     assert_eq!(stored.header("content-type"), Some(TYPE));
+}
+
+/// `serde_json` parses the string of each private marker with a new depth limit, which would overflow the node's stack.
+fn nested_markers_stop_no_node(client: &mut Client) {
+    let (open, close) = ("[".repeat(100), "]".repeat(100));
+    let wrap = |inner: String, _| {
+        let string = json!(format!("{open}{inner}{close}")).to_string();
+        // These escapes keep the text from doubling at each level.
+        let string = string.replace(r"\\", r"\u005c").replace(r#"\""#, r"\u0022");
+        format!(r#"{{"$serde_json::private::RawValue":{string}}}"#)
+    };
+    let nested = (0..200).fold("0".to_owned(), wrap);
+    let body = format!(r#"{{"limit": [], "groups": {nested}}}"#);
+    for target in [
+        ("POST", "/v3/kv/range"),
+        ("POST", "/v1/rebalance/apply"),
+        ("POST", "/v1/topics/nested/consumers/one/fetch"),
+        ("PUT", "/v1/users/nested"),
+    ] {
+        let headers = [
+            ("Content-Type", "application/json"),
+            ("Idempotency-Key", target.1),
+        ];
+        let response = client.request(target.0, target.1, &headers, body.as_bytes());
+        let status = response.expect("the node responds").status;
+        assert!((400..500).contains(&status), "{target:?}: {status}");
+    }
+    done(client, ("PUT", "/v1/config/nested/value"), "1");
+    done(client, ("PUT", "/v1/config/nested/value"), &nested);
+    done(client, ("GET", "/v1/config/nested/value?diff=1..2"), "");
+    assert_eq!(client.get("/v1/config/nested/value?raw").text(), nested);
 }
 
 /// A compare uses the tokens exactly as they are written in the transaction.

@@ -199,6 +199,8 @@ pub(crate) fn validator_options() -> ValidatorOptions {
         .should_validate_formats(true)
         // This format would parse a value as a pattern, without a size limit.
         .with_format("regex", |_: &str| true)
+        // The default check of `contentMediaType` has no bound on the depth.
+        .with_content_media_type("application/json", |text| caucus_json::value(text).is_ok())
 }
 
 struct InterpretedKeyword {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use caucus_api::shard::Record;
-use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
@@ -101,7 +100,7 @@ fn read(record: Option<&Record>) -> Option<Option<&RawValue>> {
         return None;
     }
     // Parse the value fully once, which bounds its nesting depth for the recursive diff.
-    serde_json::from_slice::<Value>(&record.value).ok()?;
+    caucus_json::value(&record.value).ok()?;
     serde_json::from_slice(&record.value).ok().map(Some)
 }
 

@@ -386,6 +386,18 @@ fn json_that_parsers_read_differently_is_refused() {
 }
 
 #[test]
+fn embedded_json_cannot_nest_the_markers_of_the_parser() {
+    let schema = json!({
+        "$schema": "http://json-schema.org/draft-07/schema#",
+        "contentMediaType": "application/json",
+    });
+    let marked = |inner: String| json!({"$serde_json::private::RawValue": inner}).to_string();
+    let single = marked("1".to_owned());
+    assert!(check(&schema, &json!(single)).is_ok());
+    assert_eq!(fields(&schema, &json!(marked(single))), [""]);
+}
+
+#[test]
 fn word_boundaries_and_formats_have_their_documented_limits() {
     assert_eq!(
         fields(&json!({"pattern": "\\bfoo\\b"}), &json!("éfoo")),
