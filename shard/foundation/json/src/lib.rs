@@ -1,6 +1,6 @@
 //! Parses untrusted JSON into a [`Value`] with a bounded depth.
 //!
-//! `serde_json` replaces an object whose first field is [`MARKER`] with the JSON in that field's string, and parses that
+//! `serde_json` replaces an object whose first field is its private marker with the JSON in that field's string, and parses that
 //! JSON with a new depth limit. Nested markers can therefore overflow the stack (RUSTSEC-2026-0650). The releases that
 //! correct this defect also reject stored values with a single marker, so this crate rejects only nested ones. Raw values
 //! and types without a `Value` need no check. The check covers one parse: do not deserialize a `Value` from the result.
