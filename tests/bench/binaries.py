@@ -51,7 +51,8 @@ def debian_etcd() -> pathlib.Path:
 
 def debian_program(program: str, package: str) -> pathlib.Path:
     """A program of the distribution, installed in the same way as for the tests."""
-    script = (". deploy/local/lib/setup.sh && . deploy/local/lib/test-tools.sh"
+    # With any other profile, the setup compiles RocksDB.
+    script = ("caucus_profile=shipped && . deploy/local/lib/setup.sh && . deploy/local/lib/test-tools.sh"
               f" && caucus_unpack {program} {package} && command -v {program}")
     found = subprocess.run(["bash", "-c", script], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
     if found.returncode:
