@@ -5,7 +5,7 @@
 
 use caucus_api::placement::{LastGranted, LastGrantedRevision};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::Leading;
+use caucus_node_client::Leading;
 use caucus_ring::Revision;
 use caucus_sync::atomic::Ordering;
 use futures::future::BoxFuture;

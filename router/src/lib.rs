@@ -9,7 +9,7 @@
 //! ```
 //! # use std::{sync::Arc, time::Duration};
 //! # use caucus_api::shard::Write;
-//! # use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
+//! # use caucus_node_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
 //! # use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 //! # use caucus_router::{Outcome, Router, RouterOptions};
 //! # tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -88,7 +88,7 @@ mod write;
 
 pub use attempt::progress::FailingGroups;
 pub use batch::{Op, OpAnswer};
-pub use caucus_client::PlacementError;
+pub use caucus_node_client::PlacementError;
 pub use completion::Completion;
 pub use error::{Denial, Error, NODE_OF_TREE, Outcome, Reason};
 pub use fan_out::lag::WatchLag;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_api::shard::{ReadMode, Reply};
 use caucus_api::{Failure, ReplyBody, RequestBody};
-use caucus_client::Pending;
+use caucus_node_client::Pending;
 use caucus_ring::{FormatLevel, GroupId, Revision};
 use tokio::time::{Instant, timeout_at};
 

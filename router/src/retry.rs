@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use caucus_api::Failure;
 use caucus_api::shard::NoOpMode;
-use caucus_client::CallError;
+use caucus_node_client::CallError;
 use caucus_planted as planted;
 use caucus_ring::{Epoch, NodeId};
 use caucus_sync::Backoff;

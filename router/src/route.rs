@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use caucus_api::shard::ReadMark;
-use caucus_client::{NodeHandle, NodeLinks};
+use caucus_node_client::{NodeHandle, NodeLinks};
 use caucus_ring::{ClusterMap, Epoch, Group, GroupId, NodeId};
 use caucus_sync::ArcSwapOption;
 use caucus_sync::atomic::{AtomicU32, AtomicU64, Ordering};

@@ -8,7 +8,7 @@ use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Load, Operate, OperationResult, Report, Reported};
 use caucus_api::shard::{self, RequestId};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{Maps, NodeLinks, PlacementClient, PlacementError};
+use caucus_node_client::{Maps, NodeLinks, PlacementClient, PlacementError};
 use caucus_planted as planted;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
 use caucus_sync::atomic::{AtomicBool, AtomicU64};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caucus_api::shard::{Hash, Hashed, Request};
 use caucus_api::{ReplyBody, RequestBody};
-use caucus_client::{LinksOptions, NodeLinks};
+use caucus_node_client::{LinksOptions, NodeLinks};
 use caucus_peer::{Hello, PROTOCOL_VERSION, Peers, PeersOptions, TcpNet};
 use caucus_ring::NodeId;
 

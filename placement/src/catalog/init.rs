@@ -62,7 +62,10 @@ fn create(init: InitCluster) -> Result<CatalogCluster, Refusal> {
         next_node: NodeId(node + 1),
         next_group: GroupId(1),
         next_replica: ReplicaId(replica + 1),
-        pending: PendingChanges::default(),
+        pending: PendingChanges {
+            level: 1,
+            ..PendingChanges::default()
+        },
         next_change: 1,
         rebuilds: BTreeMap::new(),
         removed: BTreeSet::new(),

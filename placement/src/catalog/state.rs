@@ -243,7 +243,11 @@ impl Catalog {
     /// Returns the changes in progress. Before the cluster is initialized, there are none and the level is 1.
     pub fn pending(&self) -> PendingChanges {
         let cluster = self.cluster.as_ref();
-        cluster.map_or_else(PendingChanges::default, |cluster| cluster.pending.clone())
+        let initial = || PendingChanges {
+            level: 1,
+            ..PendingChanges::default()
+        };
+        cluster.map_or_else(initial, |cluster| cluster.pending.clone())
     }
 
     /// Whether a move or a membership change with this number may have begun.

@@ -6,7 +6,7 @@ use caucus_accounts::{FollowCommand, FollowEnvelope, Following};
 use caucus_api::placement::{FollowMap, GrantRequest, LastGranted};
 use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::PlacementClient;
+use caucus_node_client::PlacementClient;
 use caucus_engine::memory::MemoryEngine;
 use caucus_ring::{FormatLevel, Revision};
 use caucus_sync::watch;

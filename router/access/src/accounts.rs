@@ -9,7 +9,7 @@ use caucus_accounts::{
     AccountRefusal, AtomicChanges, Change, ChangeEnvelope, ChangeOptions, ClusterPrivilege,
 };
 use caucus_api::placement::operate::Operation;
-use caucus_client::AuthSnapshot;
+use caucus_node_client::AuthSnapshot;
 use caucus_ring::FormatLevel;
 use caucus_router::{Denial, Error, Outcome, Reason};
 use prost::Message;

@@ -15,7 +15,7 @@ use caucus_accounts::Access;
 use caucus_api::Failure;
 use caucus_api::placement::OperationResult;
 use caucus_api::shard::{Txn, TxnDone};
-use caucus_client::PlacementError;
+use caucus_node_client::PlacementError;
 use caucus_router::{Error, LeaseError, Outcome, Reason, Transacted};
 use futures::future::BoxFuture;
 use serde_json::{Value, json};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use caucus_accounts::Accounts;
-use caucus_client::AuthSnapshot;
+use caucus_node_client::AuthSnapshot;
 use caucus_router::Denial;
 use caucus_sync::{Backoff, Mutex};
 use futures::future::BoxFuture;

@@ -9,7 +9,7 @@ use caucus_accounts::{FollowerFacts, Following};
 use caucus_api::TxnOp;
 use caucus_api::health::FollowerHealth;
 use caucus_api::shard::Txn;
-use caucus_client::AuthSnapshot;
+use caucus_node_client::AuthSnapshot;
 use caucus_router::{Error, Outcome, Reason};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};

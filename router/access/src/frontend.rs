@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use caucus_activity::Activity;
-use caucus_client::AuthCache;
+use caucus_node_client::AuthCache;
 use caucus_router::Router;
 use caucus_tls::LogBudget;
 

@@ -13,7 +13,7 @@ use caucus_api::placement::{
 use caucus_api::shard::{self, NoOpMode, Reply, Span, Txn, Write};
 use caucus_api::znode;
 use caucus_api::{Failure, RequestBody, WriteAction};
-use caucus_client::PlacementError;
+use caucus_node_client::PlacementError;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
 use caucus_router::{
     AgeLookup, Completion, Error, IdempotencyKey, Listing, Op, OpAnswer, Page, PlacementFacts,

@@ -64,7 +64,7 @@ use std::sync::Arc;
 
 use caucus_accounts::{Access, ClusterPrivilege};
 use caucus_api::shard::Txn;
-pub use caucus_client::AuthCache;
+pub use caucus_node_client::AuthCache;
 use caucus_router::{Denial, Error, Outcome, Reason};
 use caucus_tls::LogBudget;
 use futures::future::BoxFuture;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use caucus_accounts::EffectivePermissions;
-use caucus_client::AuthSnapshot;
+use caucus_node_client::AuthSnapshot;
 use caucus_router::Denial;
 
 use super::AuthAction;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use caucus_accounts::{Access, EffectivePermissions};
-use caucus_client::{AuthCache, AuthSnapshot};
+use caucus_node_client::{AuthCache, AuthSnapshot};
 use caucus_sync::Mutex;
 
 /// Tracks what a role may read according to the node's cached accounts. A check needs no quorum.

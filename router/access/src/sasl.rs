@@ -4,7 +4,7 @@
 //! sufficient to authenticate over SASL, so a user has one only on request.
 
 use bytes::Bytes;
-use caucus_client::AuthSnapshot;
+use caucus_node_client::AuthSnapshot;
 use caucus_router::{Denial, Error, Outcome};
 use md5::{Digest as _, Md5};
 use tokio::time::Instant;

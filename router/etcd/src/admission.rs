@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use axum::body::Body;
 use caucus_access::{AdmissionClass, AdmissionTimeout, RequestCharge};
-use caucus_etcd::OpRequest;
-use caucus_etcd::etcdserverpb::{DeleteRangeRequest, TxnRequest};
+use caucus_etcd_wire::OpRequest;
+use caucus_etcd_wire::etcdserverpb::{DeleteRangeRequest, TxnRequest};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Response};
@@ -170,7 +170,7 @@ pub(crate) fn grpc_refusal() -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use AdmissionClass::{Blocking, Ordinary, Priority};
-    use caucus_etcd::Refusal;
+    use caucus_etcd_wire::Refusal;
 
     use super::*;
 

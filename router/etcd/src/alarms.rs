@@ -2,8 +2,8 @@
 
 use caucus_access::{AccountChangeError, AuthAction};
 use caucus_accounts::{ALARMS_MAX, Alarm, AlarmKind, ClusterPrivilege};
-use caucus_etcd::etcdserverpb::alarm_request::AlarmAction;
-use caucus_etcd::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
+use caucus_etcd_wire::etcdserverpb::alarm_request::AlarmAction;
+use caucus_etcd_wire::etcdserverpb::{AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use tokio::time::Instant;
 use tonic::Status;
 

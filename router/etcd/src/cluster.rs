@@ -6,9 +6,9 @@ use std::time::Duration;
 use caucus_api::placement::leaving_node::Change;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{LeavingNode, OperationResult};
-use caucus_etcd::Refusal;
-use caucus_etcd::etcdserverpb::cluster_server::Cluster;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::Refusal;
+use caucus_etcd_wire::etcdserverpb::cluster_server::Cluster;
+use caucus_etcd_wire::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,

@@ -2,12 +2,12 @@
 
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
-use caucus_etcd::v3electionpb::election_server::Election;
-use caucus_etcd::v3electionpb::{
+use caucus_etcd_wire::v3electionpb::election_server::Election;
+use caucus_etcd_wire::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
-use caucus_etcd::{Refusal, check};
+use caucus_etcd_wire::{Refusal, check};
 use caucus_recipes::elections::{self, ElectionCandidate, Observer};
 use caucus_ring::Revision;
 use caucus_router::{Completion, Outcome, Reason};

@@ -1,9 +1,9 @@
 //! The standard gRPC health service, used by load balancers, kubelets and `grpc_health_probe`. As in etcd, it reports
 //! on the server and not on the store: the status is `SERVING` until the node begins to shut down.
 
-use caucus_etcd::health::health_check_response::ServingStatus;
-use caucus_etcd::health::health_server::Health;
-use caucus_etcd::health::{HealthCheckRequest, HealthCheckResponse};
+use caucus_etcd_wire::health::health_check_response::ServingStatus;
+use caucus_etcd_wire::health::health_server::Health;
+use caucus_etcd_wire::health::{HealthCheckRequest, HealthCheckResponse};
 use futures::stream::{StreamExt as _, iter, once};
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::BoxStream;

@@ -7,12 +7,12 @@ use caucus_api::holders::{reads_latest, returns_leased_key};
 use caucus_api::shard::{self, NoOpMode};
 use caucus_api::txn::reads_only;
 use caucus_api::{OutcomeKind, WriteAction};
-use caucus_etcd::OpRequest;
-use caucus_etcd::OpResponse;
-use caucus_etcd::Refusal;
-use caucus_etcd::check;
-use caucus_etcd::etcdserverpb::kv_server::Kv;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::OpRequest;
+use caucus_etcd_wire::OpResponse;
+use caucus_etcd_wire::Refusal;
+use caucus_etcd_wire::check;
+use caucus_etcd_wire::etcdserverpb::kv_server::Kv;
+use caucus_etcd_wire::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };

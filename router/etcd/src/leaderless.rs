@@ -10,8 +10,8 @@
 
 use axum::body::Body;
 use bytes::Bytes;
-use caucus_etcd::Refusal;
-use caucus_etcd::gateway;
+use caucus_etcd_wire::Refusal;
+use caucus_etcd_wire::gateway;
 use futures::StreamExt as _;
 use futures::stream::unfold;
 use http::{HeaderMap, Response};

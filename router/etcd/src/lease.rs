@@ -5,13 +5,13 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_access::ConnectionBudget;
-use caucus_etcd::etcdserverpb::lease_server::Lease;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::lease_server::Lease;
+use caucus_etcd_wire::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use caucus_etcd::{Refusal, check};
+use caucus_etcd_wire::{Refusal, check};
 use caucus_router::{LeaseError, Reason};
 use caucus_sync::Mutex;
 use futures::future::ready;

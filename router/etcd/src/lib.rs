@@ -49,7 +49,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_access::{AuthAction, Frontend};
 use caucus_accounts::ClusterPrivilege;
-use caucus_etcd::etcdserverpb::ResponseHeader;
+use caucus_etcd_wire::etcdserverpb::ResponseHeader;
 use caucus_ring::{NodeId, Revision};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -106,7 +106,7 @@ pub struct EtcdOptions {
 impl Default for EtcdOptions {
     fn default() -> Self {
         EtcdOptions {
-            txn_operations_max: caucus_etcd::check::MAX_TXN_OPS,
+            txn_operations_max: caucus_etcd_wire::check::MAX_TXN_OPS,
             watch_progress_interval: Duration::from_secs(600),
             speak_tls: (false, false),
         }

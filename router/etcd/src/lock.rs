@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::WriteAction;
 use caucus_api::shard::{Delete, Put};
-use caucus_etcd::check::SESSION_TTL_S;
-use caucus_etcd::v3lockpb::lock_server::Lock;
-use caucus_etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use caucus_etcd::{Refusal, check};
+use caucus_etcd_wire::check::SESSION_TTL_S;
+use caucus_etcd_wire::v3lockpb::lock_server::Lock;
+use caucus_etcd_wire::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use caucus_etcd_wire::{Refusal, check};
 use caucus_recipes::queue::{
     AttemptFailure, HeldEntry, HoldMode, QueueAttempt, QueueEntry, WaitQueue,
 };

@@ -5,10 +5,10 @@ use caucus_accounts::ClusterPrivilege;
 use caucus_api::placement::TransferPlacement;
 use caucus_api::placement::operate::Operation;
 use caucus_api::shard::Span;
-use caucus_etcd::Refusal;
-use caucus_etcd::etcdserverpb::downgrade_request::DowngradeAction;
-use caucus_etcd::etcdserverpb::maintenance_server::Maintenance;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::Refusal;
+use caucus_etcd_wire::etcdserverpb::downgrade_request::DowngradeAction;
+use caucus_etcd_wire::etcdserverpb::maintenance_server::Maintenance;
+use caucus_etcd_wire::etcdserverpb::{
     AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeInfo,
     DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,

@@ -4,7 +4,7 @@
 //! changes (`Router::near_revision`). Any other read first queries the oracle.
 
 use caucus_api::shard::Span;
-use caucus_etcd::Refusal;
+use caucus_etcd_wire::Refusal;
 use caucus_ring::Revision;
 use caucus_router::{Error, HistoryPin};
 use tokio::time::Instant;

@@ -7,17 +7,17 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::IntoResponse;
 use caucus_access::{Frontend, RequestCharge};
-use caucus_etcd::codec::framed;
-use caucus_etcd::etcdserverpb::auth_server::AuthServer;
-use caucus_etcd::etcdserverpb::cluster_server::ClusterServer;
-use caucus_etcd::etcdserverpb::kv_server::{Kv, KvServer};
-use caucus_etcd::etcdserverpb::lease_server::LeaseServer;
-use caucus_etcd::etcdserverpb::maintenance_server::MaintenanceServer;
-use caucus_etcd::etcdserverpb::watch_server::WatchServer;
-use caucus_etcd::gateway;
-use caucus_etcd::health::health_server::HealthServer;
-use caucus_etcd::v3electionpb::election_server::ElectionServer;
-use caucus_etcd::v3lockpb::lock_server::{Lock, LockServer};
+use caucus_etcd_wire::codec::framed;
+use caucus_etcd_wire::etcdserverpb::auth_server::AuthServer;
+use caucus_etcd_wire::etcdserverpb::cluster_server::ClusterServer;
+use caucus_etcd_wire::etcdserverpb::kv_server::{Kv, KvServer};
+use caucus_etcd_wire::etcdserverpb::lease_server::LeaseServer;
+use caucus_etcd_wire::etcdserverpb::maintenance_server::MaintenanceServer;
+use caucus_etcd_wire::etcdserverpb::watch_server::WatchServer;
+use caucus_etcd_wire::gateway;
+use caucus_etcd_wire::health::health_server::HealthServer;
+use caucus_etcd_wire::v3electionpb::election_server::ElectionServer;
+use caucus_etcd_wire::v3lockpb::lock_server::{Lock, LockServer};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, FutureExt, ready};
 use http::header::CONTENT_TYPE;
@@ -179,7 +179,7 @@ impl Mount {
         }
         match is_grpc(parts) {
             true => admission::grpc_refusal(),
-            false => gateway::failure(&caucus_etcd::Refusal::TooManyRequests.into()),
+            false => gateway::failure(&caucus_etcd_wire::Refusal::TooManyRequests.into()),
         }
     }
 

@@ -10,7 +10,7 @@ use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use caucus_accounts::AlarmKind;
-use caucus_etcd::Refusal;
+use caucus_etcd_wire::Refusal;
 use http::header::CONTENT_TYPE;
 use http::{StatusCode, Uri};
 use serde_json::json;

@@ -5,7 +5,7 @@ use caucus_api::arrange::{arrange, cuts_first};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::range_read::{Order, Target};
 use caucus_api::shard::{Item, RangeRead, Ranged, Record};
-use caucus_etcd::etcdserverpb::RangeRequest;
+use caucus_etcd_wire::etcdserverpb::RangeRequest;
 use caucus_ring::Revision;
 use caucus_router::{Listing, ReadAhead};
 use tokio::time::Instant;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caucus_access::AuthAction;
 use caucus_accounts::Access;
-use caucus_etcd::codec::framed;
-use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse};
+use caucus_etcd_wire::codec::framed;
+use caucus_etcd_wire::etcdserverpb::{RangeRequest, RangeResponse};
 use prost::Message as _;
 use tonic::{Code, Request, Status};
 

@@ -4,9 +4,9 @@
 use caucus_api::limits::TXN_BYTES_MAX;
 use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{Compare, Item, Record, Span};
-use caucus_etcd::OpRequest;
-use caucus_etcd::OpResponse;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::OpRequest;
+use caucus_etcd_wire::OpResponse;
+use caucus_etcd_wire::etcdserverpb::{
     RangeRequest, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use tonic::Status;
@@ -197,7 +197,7 @@ mod tests {
             (9, 0, [true, true]),
             (9, 3, [false, true]),
         ] {
-            let compare = tree::compare(&caucus_etcd::etcdserverpb::Compare {
+            let compare = tree::compare(&caucus_etcd_wire::etcdserverpb::Compare {
                 result,
                 target,
                 ..Default::default()

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use caucus_accounts::AlarmKind;
 use caucus_api::shard::{self, Item, Problem, Ranged, Record, TxnDone};
 use caucus_api::{ProblemKind, TxnOpAnswer};
-use caucus_etcd::Refusal;
-use caucus_etcd::etcdserverpb::request_op::Request;
-use caucus_etcd::etcdserverpb::response_op::Response;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::Refusal;
+use caucus_etcd_wire::etcdserverpb::request_op::Request;
+use caucus_etcd_wire::etcdserverpb::response_op::Response;
+use caucus_etcd_wire::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse,
 };
-use caucus_etcd::mvccpb::KeyValue;
+use caucus_etcd_wire::mvccpb::KeyValue;
 use caucus_router::{Denial, Error, NODE_OF_TREE, Outcome, Reason};
 use futures::stream::{Stream, StreamExt as _, unfold};
 use tokio_util::sync::CancellationToken;

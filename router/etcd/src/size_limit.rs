@@ -13,7 +13,7 @@ use std::task::{Context, Poll, ready};
 use axum::BoxError;
 use bytes::Bytes;
 use caucus_access::RequestCharge;
-use caucus_etcd::codec::PREFIX_BYTES;
+use caucus_etcd_wire::codec::PREFIX_BYTES;
 use hyper::body::{Body, Frame};
 use tonic::Status;
 

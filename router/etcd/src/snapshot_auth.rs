@@ -4,8 +4,8 @@
 //! into Caucus can use it again.
 
 use caucus_api::backup::ClusterMetadata;
-use caucus_etcd::bolt::{AUTH_ENABLED_KEY, AUTH_REVISION_KEY, RoleRecord, UserRecord};
-use caucus_etcd::etcdserverpb::{Permission, UserAddOptions};
+use caucus_etcd_wire::bolt::{AUTH_ENABLED_KEY, AUTH_REVISION_KEY, RoleRecord, UserRecord};
+use caucus_etcd_wire::etcdserverpb::{Permission, UserAddOptions};
 use prost::Message as _;
 
 use super::snapshot::BucketEntries;

@@ -5,10 +5,10 @@ use caucus_api::TxnOp;
 use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::range_read::{Order, Target as SortBy};
 use caucus_api::shard::{Compare, Filter, Operation, Place, Put, RangeRead, Remove, Span, Txn};
-use caucus_etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use caucus_etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
-use caucus_etcd::etcdserverpb::request_op::Request;
-use caucus_etcd::etcdserverpb::{self as etcd, RangeRequest, RequestOp, TxnRequest};
+use caucus_etcd_wire::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use caucus_etcd_wire::etcdserverpb::range_request::{SortOrder, SortTarget};
+use caucus_etcd_wire::etcdserverpb::request_op::Request;
+use caucus_etcd_wire::etcdserverpb::{self as etcd, RangeRequest, RequestOp, TxnRequest};
 
 /// Converts a transaction, including nested ones.
 pub(super) fn txn(request: &TxnRequest) -> Txn {

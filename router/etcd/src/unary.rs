@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use axum::body::Body;
 use bytes::Bytes;
 use caucus_access::RequestCharge;
-use caucus_etcd::codec::{PREFIX_BYTES, SizedCodec};
+use caucus_etcd_wire::codec::{PREFIX_BYTES, SizedCodec};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use http::header::CONTENT_TYPE;
@@ -128,8 +128,8 @@ fn answer(framed: Bytes) -> Response<Body> {
 
 #[cfg(test)]
 mod tests {
-    use caucus_etcd::codec::framed;
-    use caucus_etcd::etcdserverpb::PutRequest;
+    use caucus_etcd_wire::codec::framed;
+    use caucus_etcd_wire::etcdserverpb::PutRequest;
 
     use super::*;
 

@@ -15,12 +15,12 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use caucus_access::{BudgetReservation, ConnectionBudget, PendingProgress, Watches};
-use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
-use caucus_etcd::etcdserverpb::watch_server::Watch;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::watch_request::RequestUnion;
+use caucus_etcd_wire::etcdserverpb::watch_server::Watch;
+use caucus_etcd_wire::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use caucus_etcd::{CancelReason, NO_WATCH, Refusal};
+use caucus_etcd_wire::{CancelReason, NO_WATCH, Refusal};
 use caucus_ring::Revision;
 use caucus_router::watch::{End, WatchMessage, WatchUpdate};
 use caucus_router::{Error, Reason};

@@ -9,7 +9,7 @@ use caucus_api::backup::ClusterMetadata;
 use caucus_api::forks::{SKIP_MIN, clock_revision};
 use caucus_api::placement::OperationResult;
 use caucus_api::placement::operate::Operation;
-use caucus_client::{AuthCache, AuthSnapshot};
+use caucus_node_client::{AuthCache, AuthSnapshot};
 use caucus_ring::{ClusterMap, Epoch, FormatLevel};
 use caucus_router::Router;
 use caucus_sync::{Backoff, Mutex};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caucus_api::shard::{NoOpMode, Reply, Request, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody};
-use caucus_client::{CallError, Pending};
+use caucus_node_client::{CallError, Pending};
 use caucus_planted as planted;
 use caucus_ring::{Epoch, GroupId, NodeId};
 use futures::future::BoxFuture;

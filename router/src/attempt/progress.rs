@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_api::Failure;
-use caucus_client::CallError;
+use caucus_node_client::CallError;
 use tokio::time::Instant;
 
 use super::Sent;

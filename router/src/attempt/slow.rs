@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::shard::{List, ReadMode, Reply};
 use caucus_api::{ReplyBody, RequestBody};
-use caucus_client::{CallError, Pending};
+use caucus_node_client::{CallError, Pending};
 use caucus_ring::VnodeSet;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;

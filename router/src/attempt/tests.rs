@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::shard::{ReadMode, Reply, Request, SessionProgress, Write};
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody};
-use caucus_client::Maps;
+use caucus_node_client::Maps;
 use caucus_ring::{ClusterMap, FormatLevel, Revision};
 use caucus_sync::Mutex;
 use futures::future::join_all;

@@ -1,6 +1,6 @@
 //! The callers that wait for the last granted revision, and the oracle's earlier responses.
 
-use caucus_client::Batching;
+use caucus_node_client::Batching;
 use caucus_ring::Revision;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, AtomicU64};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::shard::{Follow, Followed, Interest, List, NoOpMode, Replay};
 use caucus_api::{Failure, ReplyBody, RequestBody};
-use caucus_client::Pending;
+use caucus_node_client::Pending;
 use caucus_ring::{ClusterMap, GroupId, NodeId};
 use caucus_sync::Backoff;
 use futures::future::BoxFuture;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::shard::{self, Followed, Listed, Record, Reply, Request, SessionProgress};
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody};
-use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
+use caucus_node_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,

@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use caucus_api::limits::VALUE_BYTES_MAX;
 use caucus_api::shard::{ZnodeAcl, ZnodeId};
 use caucus_api::znode::permission;
-use caucus_zookeeper::{Acl, Code};
+use caucus_zookeeper_wire::{Acl, Code};
 
 /// The scheme of a client that authenticated with a user name and password.
 pub(super) const DIGEST: &str = "digest";

@@ -3,7 +3,7 @@
 
 use caucus_api::shard::ZnodeStep;
 use caucus_api::{ZnodeStepKind, znode};
-use caucus_zookeeper::{Code, MultiStepResult, Request, ZkResponse};
+use caucus_zookeeper_wire::{Code, MultiStepResult, Request, ZkResponse};
 use tokio::time::Instant;
 
 use super::failure::ZkFailure;

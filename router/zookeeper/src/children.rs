@@ -11,8 +11,8 @@ use caucus_api::znode;
 use caucus_metrics::overload::count_shared_listing;
 use caucus_ring::Revision;
 use caucus_router::Listing;
-use caucus_zookeeper::Code;
-use caucus_zookeeper::jute::{Jute as _, frame};
+use caucus_zookeeper_wire::Code;
+use caucus_zookeeper_wire::jute::{Jute as _, frame};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::client::Client;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use caucus_access::{AdmissionPermit, Frontend, Peer};
 use caucus_api::shard::ZnodeId;
 use caucus_router::LeaseError;
-use caucus_zookeeper::{Code, Request, WatchOf, ZkResponse};
+use caucus_zookeeper_wire::{Code, Request, WatchOf, ZkResponse};
 use futures::future::{BoxFuture, try_join_all};
 use tokio::time::{Instant, timeout_at};
 

@@ -124,7 +124,7 @@ fn if_due(tree: &ZnodeTree, path: Bytes) -> BoxFuture<'_, Result<Option<Bytes>, 
 
 #[cfg(test)]
 mod tests {
-    use caucus_zookeeper::Code;
+    use caucus_zookeeper_wire::Code;
 
     use super::*;
 

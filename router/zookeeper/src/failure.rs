@@ -8,7 +8,7 @@ use caucus_activity::ClientProtocol;
 use caucus_api::ZnodeRefusal;
 use caucus_api::health::AlarmKind;
 use caucus_router::{Error, LeaseError, Outcome, Reason};
-use caucus_zookeeper::Code;
+use caucus_zookeeper_wire::Code;
 
 /// The reason why a request failed or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::{Frontend, Peer};
-use caucus_zookeeper::jute::{Input, Jute, Malformed, frame};
-use caucus_zookeeper::{Code, ConnectRequest, ConnectResponse};
+use caucus_zookeeper_wire::jute::{Input, Jute, Malformed, frame};
+use caucus_zookeeper_wire::{Code, ConnectRequest, ConnectResponse};
 
 use super::failure::ZkFailure;
 use super::four_letter;

@@ -8,7 +8,7 @@ use caucus_access::{AuthAction, Frontend};
 use caucus_api::shard::ZnodeId;
 use caucus_router::Denial;
 use caucus_tls::Stream;
-use caucus_zookeeper::{Auth, ClientInfo, Code, Request, ZkResponse};
+use caucus_zookeeper_wire::{Auth, ClientInfo, Code, Request, ZkResponse};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 

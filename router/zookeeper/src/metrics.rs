@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_activity::ClientProtocol;
 use caucus_activity::traffic::REQUEST_COUNTERS;
-use caucus_zookeeper::{Code, Request};
+use caucus_zookeeper_wire::{Code, Request};
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
 caucus_metrics::table! {

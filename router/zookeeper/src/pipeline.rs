@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use caucus_zookeeper::Request;
+use caucus_zookeeper_wire::Request;
 
 /// The maximum number of writes per batch.
 const WRITES_MAX: usize = 256;
@@ -146,7 +146,7 @@ pub(super) fn next(
 
 #[cfg(test)]
 mod tests {
-    use caucus_zookeeper::{Read, SetData};
+    use caucus_zookeeper_wire::{Read, SetData};
 
     use super::*;
 

@@ -10,7 +10,7 @@ use caucus_planted as planted;
 use caucus_ring::Revision;
 use caucus_router::Read;
 use caucus_sync::Backoff;
-use caucus_zookeeper::{Code, MultiStepResult, Request, Stat, ZkResponse};
+use caucus_zookeeper_wire::{Code, MultiStepResult, Request, Stat, ZkResponse};
 use futures::future::{BoxFuture, try_join, try_join_all};
 use tokio::time::{Instant, sleep_until};
 

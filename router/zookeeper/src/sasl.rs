@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use caucus_access::SaslSignIn;
 use caucus_sync::Mutex;
-use caucus_zookeeper::{Code, ZkResponse};
+use caucus_zookeeper_wire::{Code, ZkResponse};
 use tokio::time::Instant;
 
 use super::acl::SASL;

@@ -9,7 +9,7 @@ use caucus_activity::ClientProtocol;
 use caucus_activity::slow::SlowRequest;
 use caucus_api::znode;
 use caucus_router::Trace;
-use caucus_zookeeper::{Code, Request};
+use caucus_zookeeper_wire::{Code, Request};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 

@@ -1,7 +1,7 @@
 //! Builds the `Stat` of a znode.
 
 use caucus_api::shard::{Directory, Record, Znode};
-use caucus_zookeeper::Stat;
+use caucus_zookeeper_wire::Stat;
 
 /// Returns a znode's stat. `directory` is the metadata of its children.
 pub(super) fn stat(record: &Record, znode: &Znode, directory: Option<&Directory>) -> Stat {

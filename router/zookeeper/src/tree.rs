@@ -11,7 +11,7 @@ use caucus_api::znode::TOO_OLD;
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer, ZnodeRefusal, ZnodeStepKind, znode};
 use caucus_ring::{FormatLevel, Revision};
 use caucus_sync::atomic::{AtomicU64, Ordering};
-use caucus_zookeeper::Code;
+use caucus_zookeeper_wire::Code;
 use tokio::time::Instant;
 
 use super::failure::{ZkFailure, refused};

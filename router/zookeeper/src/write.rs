@@ -5,7 +5,7 @@ use caucus_access::Upkeep;
 use caucus_api::shard::{ZnodeDone, ZnodeStep, Znodes, ZnodesDone};
 use caucus_api::{ZnodeKind, ZnodeRefusal, ZnodeStepKind, znode};
 use caucus_ring::FormatLevel;
-use caucus_zookeeper::{Code, Create, MultiStepResult, Request, ZkResponse, operation, path};
+use caucus_zookeeper_wire::{Code, Create, MultiStepResult, Request, ZkResponse, operation, path};
 use tokio::time::Instant;
 
 use super::acl;

@@ -7,8 +7,8 @@ use caucus_history::Recorder;
 use caucus_history::history::{History, Line, Process, Type};
 use caucus_history::record::line;
 use caucus_tests::random::Random;
-use caucus_zookeeper::client::{Client, ZkReply};
-use caucus_zookeeper::{
+use caucus_zookeeper_wire::client::{Client, ZkReply};
+use caucus_zookeeper_wire::{
     Acl, Code, ConnectResponse, Create, MultiStepResult, Path, Read, Request, SetData, ZkResponse,
 };
 use serde_json::{Value, json};

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use caucus_history::Recorder;
 use caucus_history::history::Type;
-use caucus_zookeeper::jute::{Input, Jute, frame};
-use caucus_zookeeper::{
+use caucus_zookeeper_wire::jute::{Input, Jute, frame};
+use caucus_zookeeper_wire::{
     Acl, Code, ConnectRequest, ConnectResponse, Create, EventType, Read, ReplyHeader, Request,
     SetData, SetWatches, Versioned, WatchOf, WatcherEvent, ZkResponse, xid,
 };

@@ -12,8 +12,8 @@ use caucus_tests::process::run_at;
 use caucus_tests::stream::ResponseLines;
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options, sources};
-use caucus_zookeeper::client::Client as ZkClient;
-use caucus_zookeeper::{Acl, Create, Request};
+use caucus_zookeeper_wire::client::Client as ZkClient;
+use caucus_zookeeper_wire::{Acl, Create, Request};
 use serde_json::{Value, json};
 
 const GROUPS: u64 = 3;

@@ -15,7 +15,7 @@ const CORE_CRATES: &[&str] = &[
     "placement/src/",
     "router/src/",
     "shard/foundation/api/src/",
-    "router/client/src/",
+    "router/node-client/src/",
     "shard/engine/src/",
     "shard/foundation/peer/src/",
     "shard/raft/src/",

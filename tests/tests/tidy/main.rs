@@ -45,31 +45,31 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-test-runner", "sample"),
     ("caucus-api", "accounts lineage ring"),
     ("caucus-raft", "engine metrics peer planted"),
-    ("caucus-client", "accounts api metrics peer ring"),
+    ("caucus-node-client", "accounts api metrics peer ring"),
     ("caucus-state", "api engine planted raft ring"),
     (
         "caucus-shard",
-        "api client engine metrics peer planted raft ring state",
+        "api node-client engine metrics peer planted raft ring state",
     ),
     (
         "caucus-placement",
-        "accounts api client engine metrics peer planted raft ring",
+        "accounts api node-client engine metrics peer planted raft ring",
     ),
-    ("caucus-etcd", "planted"),
-    ("caucus-zookeeper", ""),
+    ("caucus-etcd-wire", "planted"),
+    ("caucus-zookeeper-wire", ""),
     ("caucus-sdk", "http-types tls"),
     ("caucus-history", ""),
     ("caucus-cancellation", "engine raft ring router"),
     // The router knows no protocol and no recipe. Those belong to the frontend, whose tests fake the groups.
-    ("caucus-router", "api client metrics peer planted ring"),
+    ("caucus-router", "api node-client metrics peer planted ring"),
     ("caucus-activity", "api metrics ring"),
     (
         "caucus-access",
-        "accounts activity api client metrics ring router tls",
+        "accounts activity api node-client metrics ring router tls",
     ),
     (
         "caucus-follow",
-        "accounts api client etcd lineage metrics planted ring router sdk tls",
+        "accounts api node-client etcd-wire lineage metrics planted ring router sdk tls",
     ),
     ("caucus-schema", ""),
     (
@@ -83,16 +83,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "caucus-http-admin",
-        "access accounts activity api client follow http-message http-openapi http-types recipes ring router",
+        "access accounts activity api node-client follow http-message http-openapi http-types recipes ring router",
     ),
     ("caucus-http-openapi", "http-message http-types"),
     (
         "caucus-etcd-server",
-        "access accounts activity api client etcd follow metrics recipes ring router",
+        "access accounts activity api node-client etcd-wire follow metrics recipes ring router",
     ),
     (
         "caucus-zookeeper-server",
-        "access accounts activity api metrics planted ring router tls zookeeper",
+        "access accounts activity api metrics planted ring router tls zookeeper-wire",
     ),
     ("caucus-dns", "access metrics recipes ring router"),
     (
@@ -100,16 +100,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "access accounts api http-types recipes ring router",
     ),
     ("caucus-http-types", ""),
-    ("caucus-http-wire", "access client tls"),
+    ("caucus-http-wire", "access node-client tls"),
     ("caucus-console", "http-message"),
     (
         "caucus-frontend",
-        "access api cancellation client console dns engine etcd etcd-server follow http metrics node peer placement recipes ring router tls zookeeper zookeeper-server",
+        "access api cancellation node-client console dns engine etcd-wire etcd-server follow http metrics node peer placement recipes ring router tls zookeeper-wire zookeeper-server",
     ),
     ("caucus-backup", "api http-types"),
     (
         "caucus-node",
-        "accounts api client engine metrics peer placement planted raft ring router shard",
+        "accounts api node-client engine metrics peer placement planted raft ring router shard",
     ),
     (
         "caucus-sim",
@@ -122,10 +122,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "api backup http-types metrics process schema sdk",
     ),
     ("caucus-doctor", "cli http-types metrics server"),
-    ("caucus-bench", "cli etcd sdk tls zookeeper"),
+    ("caucus-bench", "cli etcd-wire sdk tls zookeeper-wire"),
     (
         "caucus-import",
-        "api backup cli engine etcd follow http-types sdk tls zookeeper",
+        "api backup cli engine etcd-wire follow http-types sdk tls zookeeper-wire",
     ),
     (
         "caucus-recover",
@@ -137,7 +137,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "caucus-fuzz",
-        "api backup engine etcd placement raft recipes ring state zookeeper",
+        "api backup engine etcd-wire placement raft recipes ring state zookeeper-wire",
     ),
     (
         "caucus-apply-tests",
@@ -146,7 +146,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus", "bench cli doctor import planted recover server"),
     (
         "caucus-tests",
-        "api client engine etcd history metrics peer placement power planted raft ring router sdk shard tls zookeeper",
+        "api node-client engine etcd-wire history metrics peer placement power planted raft ring router sdk shard tls zookeeper-wire",
     ),
 ];
 

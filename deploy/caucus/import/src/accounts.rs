@@ -5,7 +5,7 @@
 use caucus_api::backup::ClusterMetadata;
 use caucus_cli::fatal::Fatal;
 use caucus_cli::notice;
-use caucus_etcd::bolt::{BoltError, Database};
+use caucus_etcd_wire::bolt::{BoltError, Database};
 use caucus_follow::etcd::AccountConverter;
 use tonic::Code;
 

@@ -10,8 +10,8 @@ use caucus_api::shard::{Item, Record};
 use caucus_backup::{Error, KeySelection};
 use caucus_cli::backup::Restoration;
 use caucus_cli::fatal::Fatal;
-use caucus_etcd::bolt::{BoltError, Database, LeaseRecord};
-use caucus_etcd::mvccpb::KeyValue;
+use caucus_etcd_wire::bolt::{BoltError, Database, LeaseRecord};
+use caucus_etcd_wire::mvccpb::KeyValue;
 use prost::Message as _;
 
 use super::accounts;
@@ -193,7 +193,7 @@ fn change((at, value): (Vec<u8>, Vec<u8>)) -> Result<Option<(u64, Entry)>, BoltE
 
 #[cfg(test)]
 mod tests {
-    use caucus_etcd::bolt::BoltLayout;
+    use caucus_etcd_wire::bolt::BoltLayout;
 
     use super::*;
 

@@ -10,14 +10,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_cli::endpoints::{Cluster, listed};
 use caucus_cli::fatal::Fatal;
-use caucus_etcd::etcdserverpb::auth_client::AuthClient;
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::auth_client::AuthClient;
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::maintenance_client::MaintenanceClient;
+use caucus_etcd_wire::etcdserverpb::{
     AuthRoleListRequest, AuthUserListRequest, AuthenticateRequest, PutRequest, RangeRequest,
     RangeResponse, SnapshotRequest,
 };
-use caucus_etcd::mvccpb::KeyValue;
+use caucus_etcd_wire::mvccpb::KeyValue;
 use caucus_sync::Backoff;
 use caucus_tls::{ClientFiles, Connector, Stream, root_cause};
 use http::Uri;

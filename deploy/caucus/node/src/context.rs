@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::placement::DiskReport;
-use caucus_client::PlacementClient;
+use caucus_node_client::PlacementClient;
 use caucus_engine::{Engine, Stats};
 use caucus_peer::{Hello, Listener, Peers, PeersOptions};
 use caucus_planted::Mark;

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, RwLockReadGuard, Weak};
 
-use caucus_client::PlacementClient;
+use caucus_node_client::PlacementClient;
 use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
 use caucus_metrics::BackgroundTask;
 use caucus_peer::Link;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_client::Maps;
+use caucus_node_client::Maps;
 use caucus_engine::{Engine, Error, Space, SpaceState, WriteBatch, keys};
 use caucus_metrics::BackgroundTask;
 use caucus_raft::run_blocking;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::placement::{Register, Registered};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{PlacementClient, PlacementError};
+use caucus_node_client::{PlacementClient, PlacementError};
 use caucus_peer::Peers;
 use caucus_planted as planted;
 use caucus_raft::Host;

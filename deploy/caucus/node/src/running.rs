@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::Groups;
-use caucus_client::{LinksOptions, Maps, NodeLinks};
+use caucus_node_client::{LinksOptions, Maps, NodeLinks};
 use caucus_peer::{Listener, ServerOptions};
 use caucus_raft::Host;
 use caucus_ring::NodeId;

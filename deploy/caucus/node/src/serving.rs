@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use caucus_api::shard::{Reply, Txn, TxnDone};
 use caucus_api::{Failure, RequestBody};
-use caucus_client::AuthCache;
+use caucus_node_client::AuthCache;
 use caucus_ring::{ClusterMap, FormatLevel, GroupId};
 use caucus_router::Router;
 use caucus_shard::{OtherGroups, Shard};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caucus_accounts::UserLimits;
 use caucus_activity::users::UserCounters;
-use caucus_client::AuthCache;
+use caucus_node_client::AuthCache;
 use caucus_router::Error;
 use caucus_sync::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore};

@@ -5,7 +5,7 @@ use caucus_api::backup::{SavedDirectory, SavedMode, SavedSplits};
 use caucus_api::placement::SetSplit;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::set_split::Action;
-use caucus_client::PlacementError;
+use caucus_node_client::PlacementError;
 use caucus_ring::ClusterMap;
 use caucus_router::Error;
 use tokio::time::Instant;

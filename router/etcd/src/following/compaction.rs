@@ -1,7 +1,7 @@
 //! Compacts etcd and the copy together.
 
-use caucus_etcd::Refusal;
-use caucus_etcd::etcdserverpb::{CompactionRequest, CompactionResponse};
+use caucus_etcd_wire::Refusal;
+use caucus_etcd_wire::etcdserverpb::{CompactionRequest, CompactionResponse};
 use caucus_ring::Revision;
 use caucus_router::Reason;
 use tokio::time::Instant;

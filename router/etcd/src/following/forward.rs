@@ -4,8 +4,8 @@ use std::any::Any;
 
 use caucus_access::{AuthAction, ForwardPermit};
 use caucus_accounts::Access;
-use caucus_etcd::OpResponse;
-use caucus_etcd::etcdserverpb::{LeaseGrantResponse, LeaseTimeToLiveRequest, TxnResponse};
+use caucus_etcd_wire::OpResponse;
+use caucus_etcd_wire::etcdserverpb::{LeaseGrantResponse, LeaseTimeToLiveRequest, TxnResponse};
 use caucus_follow::etcd::is_fenced;
 use caucus_ring::Revision;
 use futures::future::BoxFuture;
@@ -170,7 +170,7 @@ async fn relay<Q: EtcdRpc>(
 
 #[cfg(test)]
 mod tests {
-    use caucus_etcd::etcdserverpb::ResponseOp;
+    use caucus_etcd_wire::etcdserverpb::ResponseOp;
 
     use super::*;
 

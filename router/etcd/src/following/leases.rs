@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use caucus_access::AuthAction;
 use caucus_accounts::Access;
-use caucus_etcd::check::SESSION_TTL_S;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::check::SESSION_TTL_S;
+use caucus_etcd_wire::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use caucus_etcd::v3electionpb::CampaignRequest;
-use caucus_etcd::v3lockpb::LockRequest;
+use caucus_etcd_wire::v3electionpb::CampaignRequest;
+use caucus_etcd_wire::v3lockpb::LockRequest;
 use tokio::time::Instant;
 
 use super::calls::ForwardedCall;

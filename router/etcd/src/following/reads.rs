@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_etcd::Refusal;
+use caucus_etcd_wire::Refusal;
 use caucus_follow::Follower;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_access::Frontend;
-use caucus_etcd::Refusal;
+use caucus_etcd_wire::Refusal;
 use caucus_follow::etcd::EtcdConnection;
 use caucus_follow::{FollowError, FollowState, Follower, FollowerSlot, Source};
 use tokio::sync::{Semaphore, SemaphorePermit};

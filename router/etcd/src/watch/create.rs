@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_etcd::etcdserverpb::WatchCreateRequest;
-use caucus_etcd::etcdserverpb::watch_create_request::FilterType;
-use caucus_etcd::{Refusal, check};
+use caucus_etcd_wire::etcdserverpb::WatchCreateRequest;
+use caucus_etcd_wire::etcdserverpb::watch_create_request::FilterType;
+use caucus_etcd_wire::{Refusal, check};
 use caucus_ring::Revision;
 use caucus_router::watch::{Event, WatchSpec};
 use tokio::time::Instant;

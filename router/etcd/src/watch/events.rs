@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use caucus_api::shard::Record;
-use caucus_etcd::check;
-use caucus_etcd::etcdserverpb::WatchResponse;
-use caucus_etcd::mvccpb::event::EventType;
-use caucus_etcd::mvccpb::{Event as EtcdEvent, KeyValue};
+use caucus_etcd_wire::check;
+use caucus_etcd_wire::etcdserverpb::WatchResponse;
+use caucus_etcd_wire::mvccpb::event::EventType;
+use caucus_etcd_wire::mvccpb::{Event as EtcdEvent, KeyValue};
 use caucus_router::watch::Event;
 
 /// For clients that request fragmentation, responses above this size are split.

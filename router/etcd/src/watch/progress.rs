@@ -10,8 +10,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use caucus_etcd::NO_WATCH;
-use caucus_etcd::mvccpb::Event;
+use caucus_etcd_wire::NO_WATCH;
+use caucus_etcd_wire::mvccpb::Event;
 use prost::Message as _;
 use tokio::time::Instant;
 

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! ```
-//! use caucus_etcd::{Refusal, check, etcdserverpb::PutRequest};
+//! use caucus_etcd_wire::{Refusal, check, etcdserverpb::PutRequest};
 //!
 //! let error = check::put(&PutRequest::default()).unwrap_err();
 //! assert_eq!(error, Refusal::EmptyKey);

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use caucus_api::backup::ClusterMetadata;
-use caucus_etcd::Refusal;
-use caucus_etcd::bolt::{Database, RoleRecord};
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::Refusal;
+use caucus_etcd_wire::bolt::{Database, RoleRecord};
+use caucus_etcd_wire::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListRequest, AuthRoleListResponse,
     AuthStatusRequest, AuthStatusResponse, AuthUserGetRequest, AuthUserGetResponse,
     AuthUserListRequest, AuthUserListResponse, AuthenticateRequest, SnapshotRequest,

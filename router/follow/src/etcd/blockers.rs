@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::{
     AlarmType, Member, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
 use caucus_metrics::text::sum;

@@ -7,9 +7,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use caucus_api::shard::SourceChange;
-use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
-use caucus_etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use caucus_etcd::mvccpb::event::EventType;
+use caucus_etcd_wire::etcdserverpb::watch_request::RequestUnion;
+use caucus_etcd_wire::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use caucus_etcd_wire::mvccpb::event::EventType;
 use futures::TryStreamExt as _;
 use futures::stream::{once, try_unfold};
 use prost::Message;
@@ -253,7 +253,7 @@ impl RevisionAssembler {
 
 #[cfg(test)]
 mod tests {
-    use caucus_etcd::mvccpb::{Event, KeyValue};
+    use caucus_etcd_wire::mvccpb::{Event, KeyValue};
 
     use super::*;
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_etcd::Refusal;
-use caucus_etcd::codec::framed;
-use caucus_etcd::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use caucus_etcd_wire::Refusal;
+use caucus_etcd_wire::codec::framed;
+use caucus_etcd_wire::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use caucus_sync::watch;
 use futures::future::BoxFuture;
 use http::HeaderValue;

@@ -2,7 +2,7 @@
 
 use caucus_accounts::{Accounts, Change, NewRole, Permission, ROOT, Role, UserSpec};
 use caucus_api::backup::ClusterMetadata;
-use caucus_etcd::bolt::{
+use caucus_etcd_wire::bolt::{
     AUTH_ENABLED_KEY, AUTH_REVISION_KEY, BoltError, Database, RoleRecord, UserRecord,
 };
 use caucus_ring::Rules;
@@ -142,7 +142,7 @@ fn decode<T: prost::Message + Default>(value: &[u8]) -> Result<T, BoltError> {
 #[cfg(test)]
 mod tests {
     use caucus_accounts::Access;
-    use caucus_etcd::etcdserverpb;
+    use caucus_etcd_wire::etcdserverpb;
 
     use super::*;
 

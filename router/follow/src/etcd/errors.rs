@@ -1,6 +1,6 @@
 //! Classifies etcd's errors.
 
-use caucus_etcd::Refusal;
+use caucus_etcd_wire::Refusal;
 use tonic::{Code, Status};
 
 use crate::SourceError;

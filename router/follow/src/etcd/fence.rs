@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::forks::REVISIONS_SKIPPED;
-use caucus_etcd::etcdserverpb::alarm_request::AlarmAction;
-use caucus_etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::alarm_request::AlarmAction;
+use caucus_etcd_wire::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use caucus_etcd_wire::etcdserverpb::{
     AlarmRequest, AlarmType, Compare, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp,
     TxnRequest,
 };
-use caucus_etcd::{OpRequest, Refusal};
+use caucus_etcd_wire::{OpRequest, Refusal};
 use tokio::time::timeout;
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_etcd::Refusal;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::Refusal;
+use caucus_etcd_wire::etcdserverpb::{
     AlarmType, RangeRequest, RangeResponse, ResponseHeader, StatusRequest, StatusResponse,
 };
 use futures::future::join_all;

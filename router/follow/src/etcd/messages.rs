@@ -2,7 +2,7 @@
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use caucus_api::buffers::take_message;
-use caucus_etcd::codec::PREFIX_BYTES;
+use caucus_etcd_wire::codec::PREFIX_BYTES;
 use caucus_tls::root_cause;
 use http::{HeaderMap, Response};
 use http_body_util::BodyExt as _;

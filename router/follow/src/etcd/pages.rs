@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use caucus_api::range::{prefix_end, successor};
 use caucus_api::shard::{Item, Record};
-use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse};
-use caucus_etcd::mvccpb::KeyValue;
+use caucus_etcd_wire::etcdserverpb::{RangeRequest, RangeResponse};
+use caucus_etcd_wire::mvccpb::KeyValue;
 use futures::stream::try_unfold;
 use prost::Message;
 

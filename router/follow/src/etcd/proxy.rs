@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::{MemberListRequest, MemberListResponse};
+use caucus_etcd_wire::etcdserverpb::{MemberListRequest, MemberListResponse};
 use futures::future::{join, join_all};
 use tokio::time::timeout;
 
@@ -72,7 +72,7 @@ fn shows_proxy(lists: &[MemberListResponse]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use caucus_etcd::etcdserverpb::{Member, ResponseHeader};
+    use caucus_etcd_wire::etcdserverpb::{Member, ResponseHeader};
 
     use super::*;
 

@@ -11,7 +11,7 @@ use crate::support;
 use bytes::Bytes;
 use caucus_api::shard::{Found, Record};
 use caucus_api::{Failure, ReplyBody, RequestBody};
-use caucus_client::AuthCache;
+use caucus_node_client::AuthCache;
 use caucus_frontend::Frontend;
 use caucus_frontend::http::HttpOptions;
 use caucus_ring::{ClusterMap, FormatLevel};

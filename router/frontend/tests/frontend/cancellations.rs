@@ -13,7 +13,7 @@ use caucus_api::{
     Failure, Groups, LeaseStepKind, PlacementResponseBody, ReplyBody, ReplyTo, RequestBody, TxnOp,
     TxnOpAnswer, WriteAction,
 };
-use caucus_client::{AuthCache, LinksOptions, LocalPlacement, Maps, NodeLinks, PlacementClient};
+use caucus_node_client::{AuthCache, LinksOptions, LocalPlacement, Maps, NodeLinks, PlacementClient};
 use caucus_frontend::Frontend;
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 use caucus_recipes::topics::{StartOffset, Subscription};

@@ -9,7 +9,7 @@ use caucus_api::backup::{Entry, Kind};
 use caucus_api::shard::{Item, Put, RequestId, Write};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{Failure, WriteAction};
-use caucus_client::AuthCache;
+use caucus_node_client::AuthCache;
 use caucus_frontend::Frontend;
 use caucus_frontend::http::HttpOptions;
 use caucus_router::{Op, OpAnswer, Router, RouterOptions};

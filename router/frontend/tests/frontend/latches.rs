@@ -8,7 +8,7 @@ use bytes::Bytes;
 use caucus_api::latches::{LatchStep, LatchTable, RENEWAL_INTERVAL};
 use caucus_api::shard::{Reply, Request, SessionProgress};
 use caucus_api::{Groups, ReplyBody, ReplyTo, RequestBody};
-use caucus_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
+use caucus_node_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_frontend::Frontend;
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 use caucus_ring::{ClusterMap, NodeId, Revision};

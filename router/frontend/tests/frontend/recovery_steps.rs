@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_api::recovery::{ForkKind, Lineage, RecoveryRequest, RecoveryStep};
-use caucus_client::PlacementClient;
+use caucus_node_client::PlacementClient;
 use caucus_peer::{Hello, Peers, PeersOptions};
 
 use crate::disconnects::node::InProcessNode;

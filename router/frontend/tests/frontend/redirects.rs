@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::shard::{Put, Replies, Reply, Requests, Write};
 use caucus_api::{Failure, Groups, ReplyBody, WriteAction};
-use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
+use caucus_node_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_peer::{Frame, Handler, Hello, Link, Peers, PeersOptions, ServerOptions, TcpNet, serve};
 use caucus_ring::{ClusterMap, NodeId, Replica, ReplicaId, ReplicaRole};
 use caucus_router::{Router, RouterOptions};

@@ -4,8 +4,8 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use caucus_zookeeper::jute::{Input, Jute as _, frame};
-use caucus_zookeeper::{
+use caucus_zookeeper_wire::jute::{Input, Jute as _, frame};
+use caucus_zookeeper_wire::{
     Acl, ConnectRequest, Create, Read, ReplyHeader, Request, SetWatches, Versioned, xid,
 };
 

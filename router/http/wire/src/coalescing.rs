@@ -13,7 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use caucus_access::ConnectionBudget;
-use caucus_client::Batching;
+use caucus_node_client::Batching;
 use caucus_tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use caucus_api::recovery::{RecoveryRequest, RecoveryResponse, RecoveryStep, VoterSet};
-use caucus_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
+use caucus_node_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_peer::{
     Frame, Handler, Hello, Link, Listener, Net, Peers, PeersOptions, ServerOptions, Socket, serve,
 };

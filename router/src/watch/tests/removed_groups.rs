@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_client::Maps;
+use caucus_node_client::Maps;
 use caucus_ring::{ClusterMap, Epoch, GroupId};
 use tokio::runtime::Handle;
 

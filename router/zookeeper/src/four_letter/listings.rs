@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
-use caucus_zookeeper::Request;
+use caucus_zookeeper_wire::Request;
 
 use crate::statistics::ConnectionStats;
 use crate::tree::ZnodeTree;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use caucus_api::shard::ZnodeAcl;
 use caucus_api::znode;
 use caucus_router::watch::Event;
-use caucus_zookeeper::Stat;
+use caucus_zookeeper_wire::Stat;
 use tokio::sync::OnceCell;
 
 /// The size above which a cache is emptied.

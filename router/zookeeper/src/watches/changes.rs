@@ -11,7 +11,7 @@ use std::sync::Arc;
 use caucus_api::shard::{ZnodeAcl, ZnodeJournal};
 use caucus_api::{ZnodeStepKind, znode};
 use caucus_router::watch::Event;
-use caucus_zookeeper::EventType;
+use caucus_zookeeper_wire::EventType;
 
 use super::table::ZnodeChange;
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
 
 use caucus_sync::Mutex;
-use caucus_zookeeper::EventType;
+use caucus_zookeeper_wire::EventType;
 use tokio::sync::mpsc;
 
 use crate::disconnect::Disconnector;

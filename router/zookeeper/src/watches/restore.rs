@@ -9,7 +9,7 @@ use caucus_accounts::Access;
 use caucus_api::znode;
 use caucus_metrics::overload::RequestQueue;
 use caucus_planted as planted;
-use caucus_zookeeper::{Code, EventType, SetWatches, SetWatches2, Stat, ZkResponse, xid};
+use caucus_zookeeper_wire::{Code, EventType, SetWatches, SetWatches2, Stat, ZkResponse, xid};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use tokio::time::{Instant, timeout_at};
 

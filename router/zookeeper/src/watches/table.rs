@@ -9,7 +9,7 @@ use caucus_api::shard::{ZnodeAcl, ZnodeId};
 use caucus_api::znode::{self, permission};
 use caucus_router::Denial;
 use caucus_sync::atomic::{AtomicUsize, Ordering};
-use caucus_zookeeper::EventType;
+use caucus_zookeeper_wire::EventType;
 use metrics::{Gauge, gauge};
 use tokio::sync::mpsc;
 

@@ -4,7 +4,7 @@ use std::future::ready;
 
 use caucus_access::ConnectionBudget;
 use caucus_router::Denial;
-use caucus_zookeeper::{Code, EventType, Read, Request, ZkResponse};
+use caucus_zookeeper_wire::{Code, EventType, Read, Request, ZkResponse};
 use futures::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! ```
-//! use caucus_zookeeper::{Request, jute::Input};
+//! use caucus_zookeeper_wire::{Request, jute::Input};
 //!
 //! // exists("/a", watch)
 //! let mut input = Input::new(b"\0\0\0\x02/a\x01"[..].into());

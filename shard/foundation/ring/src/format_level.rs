@@ -90,11 +90,15 @@ pub enum FormatLevel {
     ///   write no index, and nodes report impaired checks. An instance's options and maintenance have their own key.
     /// - Configuration: a version records its user, and a schema declares the formats of the files that it covers.
     Release0_6 = 14,
+    /// The formats of release 0.7.0.
+    Release0_7 = 15,
 }
 
 impl FormatLevel {
+    /// The lowest level at which this release serves.
+    pub const FLOOR: FormatLevel = FormatLevel::Release0_6;
     /// The highest level that this release supports.
-    pub const LATEST: FormatLevel = FormatLevel::Release0_6;
+    pub const LATEST: FormatLevel = FormatLevel::Release0_7;
 
     /// The number that represents the level on disk and on the wire.
     pub const fn number(self) -> u32 {

@@ -8,7 +8,7 @@ extern crate self as caucus_sync;
 
 #[path = "../../../../router/src/failure_streak.rs"]
 mod failure_streak;
-#[path = "../../../../router/client/src/leading.rs"]
+#[path = "../../../../router/node-client/src/leading.rs"]
 mod leading;
 #[path = "../../../../shard/foundation/peer/src/overdue.rs"]
 mod overdue;

@@ -3,16 +3,16 @@
 use std::io::{self, Read as _};
 use std::net::TcpStream;
 
-use caucus_etcd::etcdserverpb::RangeRequest;
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::RangeRequest;
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
 use caucus_tests::http::{Client, HttpResponse};
 use caucus_tests::metrics::Scrape;
 use caucus_tests::ports::zookeeper_address;
 use caucus_tests::process::run_at;
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client as ZkClient;
-use caucus_zookeeper::{Auth, Request};
+use caucus_zookeeper_wire::client::Client as ZkClient;
+use caucus_zookeeper_wire::{Auth, Request};
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
 use tonic::Code;

@@ -7,8 +7,8 @@ use caucus_tests::http::HttpResponse;
 use caucus_tests::process::{Finished, run_at};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::ConnectResponse;
-use caucus_zookeeper::client::Client;
+use caucus_zookeeper_wire::ConnectResponse;
+use caucus_zookeeper_wire::client::Client;
 use serde_json::{Value, json};
 
 use super::{enable_auth, request_as};

@@ -2,12 +2,12 @@
 
 use std::fmt::Debug;
 
-use caucus_etcd::etcdserverpb::alarm_request::AlarmAction::{self, Activate, Deactivate, Get};
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
-use caucus_etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use caucus_etcd::etcdserverpb::request_op::Request as Op;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::alarm_request::AlarmAction::{self, Activate, Deactivate, Get};
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::lease_client::LeaseClient;
+use caucus_etcd_wire::etcdserverpb::maintenance_client::MaintenanceClient;
+use caucus_etcd_wire::etcdserverpb::request_op::Request as Op;
+use caucus_etcd_wire::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, HashKvRequest, HashRequest,
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, StatusRequest,
     TxnRequest,
@@ -16,7 +16,7 @@ use caucus_tests::http::Client;
 use caucus_tests::process::run_at;
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::{Acl, Code, Create, Request, Versioned};
+use caucus_zookeeper_wire::{Acl, Code, Create, Request, Versioned};
 use serde_json::{Value, json};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -197,7 +197,7 @@ fn alarms_reject_znode_writes(cluster: &DevCluster) {
     };
     let address = caucus_tests::ports::zookeeper_address(&cluster.address(3)).to_string();
     let error_of = async |request| {
-        let client = caucus_zookeeper::client::Client::open(&address, 30_000).await;
+        let client = caucus_zookeeper_wire::client::Client::open(&address, 30_000).await;
         let reply = client.expect("a session").call(request).await;
         reply.expect("the server responds").answer.err()
     };

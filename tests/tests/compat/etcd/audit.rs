@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use caucus_etcd::etcdserverpb::PutRequest;
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::PutRequest;
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options, kv};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Acl, Create, Request};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Acl, Create, Request};
 use serde_json::json;
 
 use crate::etcd::{node, run};

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
-use caucus_etcd::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
-use caucus_etcd::v3electionpb::election_client::ElectionClient;
-use caucus_etcd::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
-use caucus_etcd::v3lockpb::lock_client::LockClient;
-use caucus_etcd::v3lockpb::{LockRequest, UnlockRequest};
+use caucus_etcd_wire::etcdserverpb::lease_client::LeaseClient;
+use caucus_etcd_wire::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use caucus_etcd_wire::v3electionpb::election_client::ElectionClient;
+use caucus_etcd_wire::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
+use caucus_etcd_wire::v3lockpb::lock_client::LockClient;
+use caucus_etcd_wire::v3lockpb::{LockRequest, UnlockRequest};
 use caucus_tests::http::Client;
 use caucus_tests::process::ChildProcess;
 use caucus_tests::wait::{Stopwatch, wait_for, wait_until};
@@ -131,7 +131,7 @@ fn lease(cluster: &DevCluster, ttl: u64) -> i64 {
 async fn lock_at(
     address: &str,
     request: LockRequest,
-) -> Result<tonic::Response<caucus_etcd::v3lockpb::LockResponse>, tonic::Status> {
+) -> Result<tonic::Response<caucus_etcd_wire::v3lockpb::LockResponse>, tonic::Status> {
     LockClient::new(super::channel(address)).lock(request).await
 }
 
@@ -324,7 +324,7 @@ fn election_service_campaigns_proclaims_and_resigns() {
             .into_inner();
         let first = first.leader.expect("a leader");
         assert_eq!(first.key, format!("boss/{one:x}"));
-        let value_of = |response: Option<caucus_etcd::v3electionpb::LeaderResponse>| {
+        let value_of = |response: Option<caucus_etcd_wire::v3electionpb::LeaderResponse>| {
             let kv = response
                 .expect("a leader")
                 .kv

@@ -1,15 +1,15 @@
 //! etcd's errors, verbatim, for each request that can be rejected over gRPC and the JSON gateway.
 
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::request_op::Request;
-use caucus_etcd::etcdserverpb::watch_client::WatchClient;
-use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::request_op::Request;
+use caucus_etcd_wire::etcdserverpb::watch_client::WatchClient;
+use caucus_etcd_wire::etcdserverpb::watch_request::RequestUnion;
+use caucus_etcd_wire::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     WatchCreateRequest, WatchRequest,
 };
-use caucus_etcd::v3electionpb::CampaignRequest;
-use caucus_etcd::v3electionpb::election_client::ElectionClient;
+use caucus_etcd_wire::v3electionpb::CampaignRequest;
+use caucus_etcd_wire::v3electionpb::election_client::ElectionClient;
 use caucus_tests::http::Client;
 use caucus_tests::{DevCluster, Options};
 use serde_json::Value;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
-use caucus_etcd::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::lease_client::LeaseClient;
+use caucus_etcd_wire::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
 use caucus_tests::process::{self, ChildProcess};
 use caucus_tests::wait::wait_until;
 use caucus_tests::{DevCluster, Options};

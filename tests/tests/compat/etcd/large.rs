@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use caucus_etcd::etcdserverpb::{DeleteRangeRequest, SnapshotRequest};
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::maintenance_client::MaintenanceClient;
+use caucus_etcd_wire::etcdserverpb::{DeleteRangeRequest, SnapshotRequest};
 use caucus_tests::json::count;
 use caucus_tests::wait::wait_until;
 use caucus_tests::{DevCluster, Options};

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::cluster_client::ClusterClient;
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use caucus_etcd::etcdserverpb::watch_client::WatchClient;
-use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::cluster_client::ClusterClient;
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::maintenance_client::MaintenanceClient;
+use caucus_etcd_wire::etcdserverpb::watch_client::WatchClient;
+use caucus_etcd_wire::etcdserverpb::watch_request::RequestUnion;
+use caucus_etcd_wire::etcdserverpb::{
     MemberListRequest, RangeRequest, StatusRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use caucus_tests::{DevCluster, Options};

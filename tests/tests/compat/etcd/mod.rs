@@ -23,7 +23,7 @@ mod unchanged;
 mod unknown_numbers;
 mod watch;
 
-use caucus_etcd::real::Etcd;
+use caucus_etcd_wire::real::Etcd;
 use caucus_tests::{DevCluster, report_skip};
 use tonic::transport::{Channel, Endpoint};
 

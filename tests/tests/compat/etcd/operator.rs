@@ -3,16 +3,16 @@
 use std::path::Path;
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::cluster_client::ClusterClient;
-use caucus_etcd::etcdserverpb::downgrade_request::DowngradeAction;
-use caucus_etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::cluster_client::ClusterClient;
+use caucus_etcd_wire::etcdserverpb::downgrade_request::DowngradeAction;
+use caucus_etcd_wire::etcdserverpb::maintenance_client::MaintenanceClient;
+use caucus_etcd_wire::etcdserverpb::{
     DowngradeRequest, HashKvRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
     MemberRemoveRequest, MoveLeaderRequest, StatusRequest,
 };
-use caucus_etcd::health::HealthCheckRequest;
-use caucus_etcd::health::health_check_response::ServingStatus;
-use caucus_etcd::health::health_client::HealthClient;
+use caucus_etcd_wire::health::HealthCheckRequest;
+use caucus_etcd_wire::health::health_check_response::ServingStatus;
+use caucus_etcd_wire::health::health_client::HealthClient;
 use caucus_tests::http::Client;
 use caucus_tests::wait::wait_until;
 use caucus_tests::{DevCluster, Options, process, report_skip};

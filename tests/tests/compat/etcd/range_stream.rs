@@ -1,8 +1,8 @@
 //! etcd 3.7's `RangeStream`: the merged chunks equal the response of `Range`.
 
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::range_request::SortOrder;
-use caucus_etcd::etcdserverpb::{RangeRequest, RangeResponse};
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::range_request::SortOrder;
+use caucus_etcd_wire::etcdserverpb::{RangeRequest, RangeResponse};
 use caucus_tests::metrics::Scrape;
 use caucus_tests::{DevCluster, Options};
 use tonic::transport::Channel;

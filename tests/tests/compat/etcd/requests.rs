@@ -1,6 +1,6 @@
 //! Request and response helpers that several tests share.
 
-use caucus_etcd::etcdserverpb::{PutRequest, RangeRequest, ResponseHeader};
+use caucus_etcd_wire::etcdserverpb::{PutRequest, RangeRequest, ResponseHeader};
 
 /// Returns a read of one key, or of a range if `end` is not empty.
 pub(crate) fn range(key: &str, end: &str) -> RangeRequest {

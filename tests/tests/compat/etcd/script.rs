@@ -1,8 +1,8 @@
 //! Runs the same generated operations against etcd and Caucus, and compares every response.
 
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::{DeleteRangeRequest, RangeRequest};
-use caucus_etcd::script;
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+use caucus_etcd_wire::script;
 use caucus_tests::{DevCluster, Options};
 use tonic::transport::Channel;
 

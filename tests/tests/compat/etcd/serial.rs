@@ -13,10 +13,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use caucus_etcd::OpRequest;
-use caucus_etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::OpRequest;
+use caucus_etcd_wire::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::{
     Compare, DeleteRangeRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
 use caucus_power::Loss;
@@ -226,7 +226,7 @@ fn found(answer: RangeResponse) -> BTreeMap<String, (u64, String)> {
     assert!(ascends, "{answer:?}");
     assert_eq!(answer.count, answer.kvs.len() as i64, "{answer:?}");
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
-    let pair = |kv: caucus_etcd::mvccpb::KeyValue| {
+    let pair = |kv: caucus_etcd_wire::mvccpb::KeyValue| {
         (text(&kv.key), (kv.mod_revision as u64, text(&kv.value)))
     };
     answer.kvs.into_iter().map(pair).collect()

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::request_op::Request;
-use caucus_etcd::etcdserverpb::response_op::Response;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::request_op::Request;
+use caucus_etcd_wire::etcdserverpb::response_op::Response;
+use caucus_etcd_wire::etcdserverpb::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
 use caucus_tests::{DevCluster, Options};

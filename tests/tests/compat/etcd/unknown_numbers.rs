@@ -1,7 +1,7 @@
 //! An enum number that the API does not define is an error, never the enum's first value.
 
-use caucus_etcd::etcdserverpb::auth_client::AuthClient;
-use caucus_etcd::etcdserverpb::{AuthRoleGrantPermissionRequest, Permission};
+use caucus_etcd_wire::etcdserverpb::auth_client::AuthClient;
+use caucus_etcd_wire::etcdserverpb::{AuthRoleGrantPermissionRequest, Permission};
 use caucus_tests::{DevCluster, Options};
 use serde_json::json;
 

@@ -5,17 +5,17 @@ mod leader;
 
 use std::time::Duration;
 
-use caucus_etcd::NO_WATCH;
-use caucus_etcd::OpRequest;
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::watch_client::WatchClient;
-use caucus_etcd::etcdserverpb::watch_create_request::FilterType;
-use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::NO_WATCH;
+use caucus_etcd_wire::OpRequest;
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::watch_client::WatchClient;
+use caucus_etcd_wire::etcdserverpb::watch_create_request::FilterType;
+use caucus_etcd_wire::etcdserverpb::watch_request::RequestUnion;
+use caucus_etcd_wire::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, RequestOp, TxnRequest, WatchCancelRequest,
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use caucus_etcd::mvccpb::{Event, KeyValue};
+use caucus_etcd_wire::mvccpb::{Event, KeyValue};
 use caucus_tests::{DevCluster, Options};
 use tokio::sync::mpsc;
 use tonic::Streaming;
@@ -149,7 +149,7 @@ impl WatchExchange {
         )
     }
 
-    fn wrote(&mut self, header: Option<caucus_etcd::etcdserverpb::ResponseHeader>) {
+    fn wrote(&mut self, header: Option<caucus_etcd_wire::etcdserverpb::ResponseHeader>) {
         self.revisions.push(header.expect("a header").revision);
     }
 

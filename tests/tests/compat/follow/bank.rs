@@ -1,8 +1,8 @@
 //! The bank workload: transfers between accounts in different groups, whose total never changes.
 
-use caucus_etcd::etcdserverpb::Compare;
-use caucus_etcd::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use caucus_etcd::mvccpb::KeyValue;
+use caucus_etcd_wire::etcdserverpb::Compare;
+use caucus_etcd_wire::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use caucus_etcd_wire::mvccpb::KeyValue;
 use tonic::Status;
 
 use super::store::{EtcdApi, put_op};

@@ -2,13 +2,13 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use caucus_etcd::etcdserverpb::Compare;
-use caucus_etcd::etcdserverpb::compare::TargetUnion;
+use caucus_etcd_wire::etcdserverpb::Compare;
+use caucus_etcd_wire::etcdserverpb::compare::TargetUnion;
 use caucus_tests::ports::zookeeper_address;
 use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options, kv};
-use caucus_zookeeper::{Request, Versioned};
+use caucus_zookeeper_wire::{Request, Versioned};
 use serde_json::json;
 
 use super::etcd_cluster::plain_etcd;
@@ -104,7 +104,7 @@ fn a_deposed_primary_confirms_nothing_and_keeps_its_keys_readable() {
     follow_primary(&second, &first);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let address = zookeeper_address(&first.address(1)).to_string();
-    let opened = runtime.block_on(caucus_zookeeper::client::Client::open(&address, 30_000));
+    let opened = runtime.block_on(caucus_zookeeper_wire::client::Client::open(&address, 30_000));
     let mut session = opened.expect("a session");
     run(&second, "follow promote --force --yes").succeeds();
     await_phase(&first, "deposed");

@@ -1,7 +1,7 @@
 //! A follower of etcd has etcd's keys and events, serves etcd's clients, and reports what blocks a promotion.
 
-use caucus_etcd::etcdserverpb::AlarmType;
-use caucus_etcd::etcdserverpb::alarm_request::AlarmAction;
+use caucus_etcd_wire::etcdserverpb::AlarmType;
+use caucus_etcd_wire::etcdserverpb::alarm_request::AlarmAction;
 use caucus_tests::runbook::Runbook;
 use caucus_tests::stream::NdjsonMessages;
 use caucus_tests::wait::{LIMIT, wait_until};

@@ -1,18 +1,18 @@
 //! A blocking client of etcd's gRPC API, for one member of etcd or one node of Caucus.
 
-use caucus_etcd::OpRequest;
-use caucus_etcd::etcdserverpb::alarm_request::AlarmAction;
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
-use caucus_etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use caucus_etcd::etcdserverpb::watch_client::WatchClient;
-use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::OpRequest;
+use caucus_etcd_wire::etcdserverpb::alarm_request::AlarmAction;
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::lease_client::LeaseClient;
+use caucus_etcd_wire::etcdserverpb::maintenance_client::MaintenanceClient;
+use caucus_etcd_wire::etcdserverpb::watch_client::WatchClient;
+use caucus_etcd_wire::etcdserverpb::watch_request::RequestUnion;
+use caucus_etcd_wire::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest,
     LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader,
     StatusRequest, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use caucus_etcd::mvccpb::{Event, KeyValue};
+use caucus_etcd_wire::mvccpb::{Event, KeyValue};
 use caucus_tests::wait::LIMIT;
 use futures::{StreamExt as _, stream};
 use tokio::runtime::{Builder, Runtime};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
-use caucus_etcd::mvccpb::KeyValue;
+use caucus_etcd_wire::mvccpb::KeyValue;
 use caucus_tests::wait::{LIMIT, pause, wait_until};
 use tonic::Status;
 

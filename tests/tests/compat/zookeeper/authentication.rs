@@ -7,8 +7,8 @@ use std::process::Command;
 use caucus_tests::process::{finish, run_at};
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options, report_skip};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Auth, Code, Request, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Auth, Code, Request, ZkResponse};
 use serde_json::json;
 
 use crate::zookeeper::calls::{call, create};

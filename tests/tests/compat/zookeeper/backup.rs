@@ -5,8 +5,8 @@ use caucus_api::backup::{Entry, Kind, LARGE_ATTRIBUTES_BYTES_MAX};
 use caucus_api::shard::{Item, Record, Znode, ZnodeAcl};
 use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Path, Request, SetData, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Path, Request, SetData, ZkResponse};
 
 use crate::zookeeper::calls::{call, create, delete, persistent_znodes, read};
 use crate::zookeeper::import::set;

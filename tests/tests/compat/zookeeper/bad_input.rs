@@ -8,9 +8,9 @@ use caucus_tests::process::run_at;
 use caucus_tests::random::Random;
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options, parts};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::jute::{Jute as _, frame};
-use caucus_zookeeper::{
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::jute::{Jute as _, frame};
+use caucus_zookeeper_wire::{
     Auth, Code, ConnectRequest, Read, Request, SetWatches2, WatchOf, ZkResponse,
 };
 

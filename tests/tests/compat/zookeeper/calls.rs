@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Acl, Code, Create, Path, Read, Request, Stat, Versioned, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Acl, Code, Create, Path, Read, Request, Stat, Versioned, ZkResponse};
 
 pub(crate) async fn call(client: &mut Client, request: Request) -> Result<ZkResponse, Code> {
     client
@@ -95,7 +95,7 @@ pub(crate) fn read(path: &str) -> Read {
 
 /// Returns a request that sets a znode's data regardless of its version.
 pub(crate) fn set(path: &str, data: &[u8]) -> Request {
-    Request::SetData(caucus_zookeeper::SetData {
+    Request::SetData(caucus_zookeeper_wire::SetData {
         path: path.to_owned(),
         data: Some(data.to_vec().into()),
         version: -1,
@@ -104,7 +104,7 @@ pub(crate) fn set(path: &str, data: &[u8]) -> Request {
 
 /// Returns a request that authenticates with a user name and password.
 pub(crate) fn show(proof: &'static str) -> Request {
-    Request::Auth(caucus_zookeeper::Auth {
+    Request::Auth(caucus_zookeeper_wire::Auth {
         kind: 0,
         scheme: "digest".to_owned(),
         proof: Some(proof.as_bytes().into()),

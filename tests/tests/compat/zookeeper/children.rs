@@ -2,8 +2,8 @@
 
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Path, Request, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Path, Request, ZkResponse};
 
 use crate::zookeeper::calls::{call, create, read};
 use crate::zookeeper::{SESSION_MS, address, run};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::jute::{Jute as _, frame};
-use caucus_zookeeper::{Code, ConnectRequest, EventType, Read, Request};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::jute::{Jute as _, frame};
+use caucus_zookeeper_wire::{Code, ConnectRequest, EventType, Read, Request};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

@@ -6,8 +6,8 @@ use caucus_tests::json::count;
 use caucus_tests::ports::zookeeper_address;
 use caucus_tests::servers::Servers;
 use caucus_tests::wait::Stopwatch;
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{ConnectResponse, Request, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{ConnectResponse, Request, ZkResponse};
 use tokio::time::{sleep, timeout};
 
 use crate::zookeeper::calls::{call, create, read, set};

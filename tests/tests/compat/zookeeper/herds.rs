@@ -2,8 +2,8 @@
 
 use caucus_tests::metrics::Scrape;
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Acl, Code, EventType, Read, Request, SetAcl, SetWatches, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Acl, Code, EventType, Read, Request, SetAcl, SetWatches, ZkResponse};
 use serde_json::json;
 
 use crate::zookeeper::calls::{call, create, delete, read, set, show};

@@ -4,13 +4,13 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::watch_client::WatchClient;
-use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
-use caucus_etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use caucus_etcd_wire::etcdserverpb::watch_client::WatchClient;
+use caucus_etcd_wire::etcdserverpb::watch_request::RequestUnion;
+use caucus_etcd_wire::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use caucus_tests::wait::Stopwatch;
 use caucus_tests::{DevCluster, Options, parts};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Request, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Request, ZkResponse};
 use futures::StreamExt as _;
 use serde_json::json;
 use tokio::time::{sleep, timeout};

@@ -2,8 +2,8 @@
 
 use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Code, Path, Read, Request, SetData, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Code, Path, Read, Request, SetData, ZkResponse};
 use serde_json::json;
 
 use crate::zookeeper::calls::{

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use caucus_tests::wait::{wait_for, wait_until};
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Code, Read, Reconfig, Request, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Code, Read, Reconfig, Request, ZkResponse};
 
 use crate::zookeeper::calls::{call, create, delete, read};
 use crate::zookeeper::{SESSION_MS, address, run};

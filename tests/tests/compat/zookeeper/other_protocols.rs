@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Code, MultiStepResult, Request, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Code, MultiStepResult, Request, ZkResponse};
 use serde_json::json;
 
 use crate::zookeeper::calls::{call, create, read};

@@ -2,8 +2,8 @@
 
 use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Acl, Code, Path, Request, SetAcl, SetWatches, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Acl, Code, Path, Request, SetAcl, SetWatches, ZkResponse};
 
 use crate::zookeeper::calls::{call, create, create_for, delete, read, set, show};
 use crate::zookeeper::{SESSION_MS, address, run};

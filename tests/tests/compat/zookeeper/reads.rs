@@ -2,8 +2,8 @@
 
 use caucus_tests::metrics::Scrape;
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Code, Path, Read, Request, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Code, Path, Read, Request, ZkResponse};
 
 use crate::zookeeper::calls::{call, create, read, set};
 use crate::zookeeper::{SESSION_MS, address, run};

@@ -7,8 +7,8 @@ use caucus_tests::intercept::run_intercepted;
 use caucus_tests::process::run_at;
 use caucus_tests::wait::{LIMIT, Stopwatch, wait_until};
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Request, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Request, ZkResponse};
 use serde_json::json;
 
 use crate::zookeeper::calls::{call, create, delete, read};

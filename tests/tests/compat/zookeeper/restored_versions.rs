@@ -3,8 +3,8 @@
 use caucus_api::backup::{Entry, Kind};
 use caucus_api::shard::{Item, Record};
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::ZkResponse;
-use caucus_zookeeper::client::Client;
+use caucus_zookeeper_wire::ZkResponse;
+use caucus_zookeeper_wire::client::Client;
 use serde_json::json;
 
 use crate::zookeeper::calls::{call, create, set};

@@ -3,8 +3,8 @@
 use caucus_tests::cluster::ExclusivePermit;
 use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{MultiStepResult, Request, WatchOf, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{MultiStepResult, Request, WatchOf, ZkResponse};
 
 use crate::zookeeper::calls::{call, create, delete, read, set};
 use crate::zookeeper::{SESSION_MS, address, run};

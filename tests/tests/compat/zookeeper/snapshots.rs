@@ -3,8 +3,8 @@
 use std::cell::Cell;
 
 use caucus_tests::{DevCluster, Options};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Code, MultiStepResult, Path, Request, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Code, MultiStepResult, Path, Request, ZkResponse};
 
 use crate::zookeeper::calls::{call, create, delete, read};
 use crate::zookeeper::{SESSION_MS, address, run};

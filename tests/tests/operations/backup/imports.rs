@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use caucus_etcd::bolt::BoltLayout;
+use caucus_etcd_wire::bolt::BoltLayout;
 use caucus_tests::process::{command, feed, run_at};
 use caucus_tests::{DevCluster, Options};
 

@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn messages_are_length_prefixed() {
-        let message = caucus_etcd::etcdserverpb::PutRequest {
+        let message = caucus_etcd_wire::etcdserverpb::PutRequest {
             key: Bytes::from_static(b"k"),
             value: Bytes::from_static(b"v"),
             ..Default::default()

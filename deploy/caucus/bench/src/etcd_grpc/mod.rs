@@ -6,15 +6,15 @@ mod stream;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use caucus_etcd::OpRequest;
-use caucus_etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::OpRequest;
+use caucus_etcd_wire::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use caucus_etcd_wire::etcdserverpb::{
     Compare, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest,
     TxnResponse,
 };
 
-use caucus_etcd::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse};
-use caucus_etcd::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use caucus_etcd_wire::etcdserverpb::{LeaseGrantRequest, LeaseGrantResponse};
+use caucus_etcd_wire::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 pub(super) use self::line::GrpcConnection;
 pub(super) use self::stream::{Incoming, Outgoing};

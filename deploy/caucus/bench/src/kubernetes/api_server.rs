@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::RangeRequest;
+use caucus_etcd_wire::etcdserverpb::RangeRequest;
 use futures::future::try_join_all;
 use tokio::task::{LocalSet, spawn_blocking};
 use tokio::time::Instant;

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use caucus_etcd_wire::etcdserverpb::{
     CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, LeaseGrantRequest,
     LeaseGrantResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
     TxnRequest, TxnResponse,
 };
-use caucus_etcd::{OpRequest, OpResponse};
+use caucus_etcd_wire::{OpRequest, OpResponse};
 use prost::Message;
 use tokio::time::{Instant, timeout_at};
 

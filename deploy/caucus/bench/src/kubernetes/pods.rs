@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_etcd::etcdserverpb::RangeRequest;
+use caucus_etcd_wire::etcdserverpb::RangeRequest;
 use futures::future::join_all;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_etcd::etcdserverpb::RangeRequest;
+use caucus_etcd_wire::etcdserverpb::RangeRequest;
 use futures::future::join_all;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep, sleep_until};

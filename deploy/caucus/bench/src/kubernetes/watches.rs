@@ -5,11 +5,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::watch_request::RequestUnion;
+use caucus_etcd_wire::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use caucus_etcd::mvccpb::Event;
+use caucus_etcd_wire::mvccpb::Event;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -175,7 +175,7 @@ impl Deliveries {
 
 #[cfg(test)]
 mod tests {
-    use caucus_etcd::mvccpb::KeyValue;
+    use caucus_etcd_wire::mvccpb::KeyValue;
 
     use super::*;
     use crate::kubernetes::schedule::Schedule;

@@ -1,7 +1,7 @@
 //! The stored objects, and the conditional writes that change them.
 
 use bytes::Bytes;
-use caucus_etcd::OpRequest;
+use caucus_etcd_wire::OpRequest;
 use futures::{StreamExt as _, TryStreamExt as _};
 use std::time::Duration;
 use tokio::sync::Mutex;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::lease_client::LeaseClient;
+use caucus_etcd_wire::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseLeasesRequest, PutRequest, RangeRequest,
 };
 use futures::channel::mpsc;

@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::lease_client::LeaseClient;
-use caucus_etcd::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::lease_client::LeaseClient;
+use caucus_etcd_wire::etcdserverpb::{LeaseGrantRequest, PutRequest};
 use futures::{StreamExt as _, TryStreamExt as _};
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint, Uri};

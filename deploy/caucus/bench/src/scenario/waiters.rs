@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use caucus_etcd::v3lockpb::lock_client::LockClient;
-use caucus_etcd::v3lockpb::{LockRequest, UnlockRequest};
+use caucus_etcd_wire::v3lockpb::lock_client::LockClient;
+use caucus_etcd_wire::v3lockpb::{LockRequest, UnlockRequest};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 

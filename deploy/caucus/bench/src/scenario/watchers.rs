@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::watch_client::WatchClient;
-use caucus_etcd::etcdserverpb::watch_request::RequestUnion;
-use caucus_etcd::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use caucus_etcd::mvccpb::Event;
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::watch_client::WatchClient;
+use caucus_etcd_wire::etcdserverpb::watch_request::RequestUnion;
+use caucus_etcd_wire::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use caucus_etcd_wire::mvccpb::Event;
 use fastrand::Rng;
 use futures::{StreamExt as _, stream};
 use tokio::task::JoinSet;

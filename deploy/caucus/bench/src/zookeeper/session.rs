@@ -3,8 +3,8 @@
 use std::io;
 
 use bytes::Bytes;
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{self as wire, Acl, Code, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{self as wire, Acl, Code, ZkResponse};
 
 use crate::args::Args;
 use crate::error::RequestFailure;
@@ -189,7 +189,7 @@ fn created(path: &str, answer: Result<ZkResponse, Code>) -> Result<(), RequestFa
 
 #[cfg(test)]
 mod tests {
-    use caucus_zookeeper::jute::Jute as _;
+    use caucus_zookeeper_wire::jute::Jute as _;
 
     use super::*;
 

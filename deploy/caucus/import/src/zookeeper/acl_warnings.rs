@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_zookeeper::Acl;
+use caucus_zookeeper_wire::Acl;
 
 use super::source::{SourceZnode, shown};
 

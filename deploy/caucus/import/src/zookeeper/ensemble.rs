@@ -5,8 +5,8 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use caucus_cli::fatal::Fatal;
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Acl, Auth, Code, Path, Read, Request, ZkResponse};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Acl, Auth, Code, Path, Read, Request, ZkResponse};
 
 use super::source::{SourceTree, SourceZnode, shown};
 use super::{Args, PAUSE};

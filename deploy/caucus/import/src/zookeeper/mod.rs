@@ -26,7 +26,7 @@ use caucus_cli::endpoints::Cluster;
 use caucus_cli::fatal::Fatal;
 use caucus_cli::notice;
 use caucus_cli::output::OutputFormat;
-use caucus_zookeeper::client::Client;
+use caucus_zookeeper_wire::client::Client;
 
 use self::ensemble::EnsembleError;
 use self::source::SourceTree;

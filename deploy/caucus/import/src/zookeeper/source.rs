@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_zookeeper::{Acl, Stat};
+use caucus_zookeeper_wire::{Acl, Stat};
 
 /// The znode that lists the servers of an ensemble.
 pub(super) const CONFIG_PATH: &str = "/zookeeper/config";

@@ -10,7 +10,7 @@ use caucus_backup::{RestoreTarget as _, revision_floor};
 use caucus_cli::backup::{Remote, begin};
 use caucus_cli::fatal::Fatal;
 use caucus_cli::notice;
-use caucus_zookeeper::Acl;
+use caucus_zookeeper_wire::Acl;
 
 use super::Args;
 use super::resume::{CopiedZnodes, ResumeFile, ZnodeVersions, data_hash};

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use caucus_api::placement::consistency_request::Step;
 use caucus_api::placement::{ConsistencyCheck, ConsistencyRequest, ConsistencyResponse};
-use caucus_client::Maps;
+use caucus_node_client::Maps;
 use caucus_raft::Group;
 use caucus_shard::Shard;
 use caucus_sync::Mutex;

@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_client::{AuthCache, Maps};
+use caucus_node_client::{AuthCache, Maps};
 use caucus_ring::{ClusterMap, FormatLevel, NodeId};
 use caucus_sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use caucus_etcd::mvccpb::KeyValue;
+use caucus_etcd_wire::mvccpb::KeyValue;
 
 use super::*;
 

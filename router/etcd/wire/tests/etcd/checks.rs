@@ -1,14 +1,14 @@
 //! Tests that request validation returns the same errors as etcd.
 
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::etcdserverpb::request_op::Request;
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::etcdserverpb::request_op::Request;
+use caucus_etcd_wire::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use caucus_etcd::{Refusal, check};
+use caucus_etcd_wire::{Refusal, check};
 use tonic::Status;
 
-use caucus_etcd::real::Etcd;
+use caucus_etcd_wire::real::Etcd;
 
 struct ValidationCase {
     what: &'static str,

@@ -1,11 +1,11 @@
 //! Tests that lease, lock and election requests fail with the same errors as in etcd, over gRPC and through its
 //! gateway.
 
-use caucus_etcd::etcdserverpb as pb;
-use caucus_etcd::real::Etcd;
-use caucus_etcd::v3electionpb as election;
-use caucus_etcd::v3lockpb as lock;
-use caucus_etcd::{Refusal, check};
+use caucus_etcd_wire::etcdserverpb as pb;
+use caucus_etcd_wire::real::Etcd;
+use caucus_etcd_wire::v3electionpb as election;
+use caucus_etcd_wire::v3lockpb as lock;
+use caucus_etcd_wire::{Refusal, check};
 use election::LeaderKey;
 use election::election_client::ElectionClient;
 use http_body_util::{BodyExt as _, Full};

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_etcd::check::MAX_REQUEST_BYTES;
-use caucus_etcd::gateway;
+use caucus_etcd_wire::check::MAX_REQUEST_BYTES;
+use caucus_etcd_wire::gateway;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::client::legacy::{Client, connect::HttpConnector};
@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
 use tonic::transport::Endpoint;
 
-use caucus_etcd::real::Etcd;
+use caucus_etcd_wire::real::Etcd;
 use proxy::Proxy;
 
 use crate::proxy;

@@ -1,12 +1,12 @@
 //! Tests that the JSON encoding of messages matches etcd's gateway.
 
 use bytes::Bytes;
-use caucus_etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
-use caucus_etcd::etcdserverpb::{
+use caucus_etcd_wire::etcdserverpb::range_request::{SortOrder, SortTarget};
+use caucus_etcd_wire::etcdserverpb::{
     LeaseGrantResponse, Member, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, compare,
     request_op,
 };
-use caucus_etcd::mvccpb::KeyValue;
+use caucus_etcd_wire::mvccpb::KeyValue;
 use serde_json::json;
 
 fn parse<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {

@@ -1,10 +1,10 @@
 //! Tests that the script distinguishes equivalent servers from diverging ones.
 
-use caucus_etcd::etcdserverpb::PutRequest;
-use caucus_etcd::etcdserverpb::kv_client::KvClient;
-use caucus_etcd::script;
+use caucus_etcd_wire::etcdserverpb::PutRequest;
+use caucus_etcd_wire::etcdserverpb::kv_client::KvClient;
+use caucus_etcd_wire::script;
 
-use caucus_etcd::real::Etcd;
+use caucus_etcd_wire::real::Etcd;
 
 const SEEDS: u64 = 4;
 
@@ -20,7 +20,7 @@ async fn two_etcds_agree() {
         for _ in 0..3 {
             client.put(put("elsewhere")).await.expect("a put");
         }
-        let gone = caucus_etcd::etcdserverpb::DeleteRangeRequest {
+        let gone = caucus_etcd_wire::etcdserverpb::DeleteRangeRequest {
             key: "elsewhere".into(),
             ..Default::default()
         };

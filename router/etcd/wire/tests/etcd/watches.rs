@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb as pb;
-use caucus_etcd::real::Etcd;
-use caucus_etcd::{CancelReason, NO_WATCH, check};
+use caucus_etcd_wire::etcdserverpb as pb;
+use caucus_etcd_wire::real::Etcd;
+use caucus_etcd_wire::{CancelReason, NO_WATCH, check};
 use futures::StreamExt as _;
 use futures::stream;
 use pb::kv_client::KvClient;

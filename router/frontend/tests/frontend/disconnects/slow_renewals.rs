@@ -6,7 +6,7 @@ use std::time::Duration;
 use caucus_api::shard::{self, SessionProgress};
 use caucus_api::{Groups, ReplyTo, RequestBody};
 use caucus_frontend::Frontend;
-use caucus_zookeeper::Request;
+use caucus_zookeeper_wire::Request;
 use caucus_zookeeper_server::Server;
 use futures::FutureExt as _;
 use tokio::time::{Instant, sleep, timeout};

@@ -7,8 +7,8 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::{Buf as _, Bytes};
 use caucus_access::AdmissionGate;
 use caucus_cancellation::{CancellationTrial, ResourceGauges, SETTLE, TrialError, TrialResult};
-use caucus_zookeeper::jute::{Input, Jute as _, frame};
-use caucus_zookeeper::{
+use caucus_zookeeper_wire::jute::{Input, Jute as _, frame};
+use caucus_zookeeper_wire::{
     Acl, Code, ConnectRequest, Create, Path, Read, ReplyHeader, Request, SetData, SetWatches,
     Versioned, WatchOf, xid,
 };
@@ -105,7 +105,7 @@ async fn credentials_that_an_overloaded_node_cannot_check_end_the_connection() {
         sleep(SETTLE).await;
     }
 
-    let auth = Request::Auth(caucus_zookeeper::Auth {
+    let auth = Request::Auth(caucus_zookeeper_wire::Auth {
         scheme: "digest".to_owned(),
         proof: Some("bob:secret".into()),
         ..Default::default()

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_access::{AuthCache, Frontend};
-use caucus_zookeeper::jute::{Input, Jute as _};
-use caucus_zookeeper::{Code, ReplyHeader, Request, ZkResponse, xid};
+use caucus_zookeeper_wire::jute::{Input, Jute as _};
+use caucus_zookeeper_wire::{Code, ReplyHeader, Request, ZkResponse, xid};
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};

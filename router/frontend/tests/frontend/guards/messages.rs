@@ -3,8 +3,8 @@
 use bytes::{Bytes, BytesMut};
 use caucus_api::backup::{ClusterMetadata, Entry, Kind, Lease};
 use caucus_api::shard::{Item, Record};
-use caucus_etcd::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
-use caucus_zookeeper::{self as zk, Request};
+use caucus_etcd_wire::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
+use caucus_zookeeper_wire::{self as zk, Request};
 use http_body_util::Full;
 
 use crate::disconnects::grpc::call;

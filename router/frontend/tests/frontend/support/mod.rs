@@ -9,7 +9,7 @@ pub mod groups;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
+use caucus_node_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_frontend::Frontend;
 use caucus_frontend::http::traces::Traces;
 use caucus_frontend::http::{HttpOptions, ServingNode, start};

@@ -126,7 +126,7 @@ pub struct PlannedMove {
 impl Default for PendingChanges {
     fn default() -> PendingChanges {
         PendingChanges {
-            level: FormatLevel::Initial.number(),
+            level: FormatLevel::LATEST.number(),
             draining: BTreeSet::new(),
             heirs: BTreeMap::new(),
             replicas: BTreeMap::new(),

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
-use caucus_etcd::bolt::{BoltError, BoltLayout, Database};
+use caucus_etcd_wire::bolt::{BoltError, BoltLayout, Database};
 use caucus_fuzz::Fuzzer;
 
 const PAGE_BYTES: usize = 4096;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use caucus_fuzz::Fuzzer;
-use caucus_zookeeper::jute::{Input, Jute, Malformed};
-use caucus_zookeeper::*;
+use caucus_zookeeper_wire::jute::{Input, Jute, Malformed};
+use caucus_zookeeper_wire::*;
 
 fn input(bytes: &[u8]) -> Input {
     Input::new(Bytes::copy_from_slice(bytes))

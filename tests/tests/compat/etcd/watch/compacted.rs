@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use caucus_etcd::etcdserverpb::maintenance_client::MaintenanceClient;
-use caucus_etcd::etcdserverpb::{HashKvRequest, RangeRequest};
-use caucus_etcd::mvccpb::event::EventType;
+use caucus_etcd_wire::etcdserverpb::maintenance_client::MaintenanceClient;
+use caucus_etcd_wire::etcdserverpb::{HashKvRequest, RangeRequest};
+use caucus_etcd_wire::mvccpb::event::EventType;
 use caucus_tests::metrics::Scrape;
 use caucus_tests::stream::ResponseLines;
 use caucus_tests::wait::wait_until;

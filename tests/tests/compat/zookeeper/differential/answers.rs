@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use caucus_zookeeper::client::ZkReply;
-use caucus_zookeeper::{MultiStepResult, Request, Stat, ZkResponse};
+use caucus_zookeeper_wire::client::ZkReply;
+use caucus_zookeeper_wire::{MultiStepResult, Request, Stat, ZkResponse};
 
 /// Both servers receive a write at once, and execute it within the session timeout.
 const TIME_DIFFERENCE_MS_MAX: u64 = crate::zookeeper::SESSION_MS as u64;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_zookeeper::{Code, ConnectResponse, Path, Request, WatchOf};
+use caucus_zookeeper_wire::{Code, ConnectResponse, Path, Request, WatchOf};
 use tokio::time::{Instant, sleep};
 
 use super::pair::{ComparedSession, OBSERVER, ZkEventOrder, ZkServerPair, differs};

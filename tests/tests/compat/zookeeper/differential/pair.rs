@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
-use caucus_zookeeper::client::{Client, ZkReply};
-use caucus_zookeeper::{ConnectResponse, EventType, Path, Request, WatcherEvent};
+use caucus_zookeeper_wire::client::{Client, ZkReply};
+use caucus_zookeeper_wire::{ConnectResponse, EventType, Path, Request, WatcherEvent};
 use futures::future::{try_join, try_join_all};
 
 use super::answers::ZkNumbering;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use caucus_planted::NameProfile;
 use caucus_tests::random::Random;
-use caucus_zookeeper::{
+use caucus_zookeeper_wire::{
     Acl, Create, CreateTtl, Path, Read, Request, SetAcl, SetData, Versioned, WatchOf,
 };
 

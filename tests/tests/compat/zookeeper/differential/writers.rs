@@ -7,9 +7,9 @@
 use std::io::{Error, Result};
 
 use caucus_planted::NameProfile;
-use caucus_zookeeper::MultiStepResult::{Applied, Refused};
-use caucus_zookeeper::client::Client;
-use caucus_zookeeper::{Code, EventType, Path, Read, Request, Versioned, WatchOf, ZkResponse};
+use caucus_zookeeper_wire::MultiStepResult::{Applied, Refused};
+use caucus_zookeeper_wire::client::Client;
+use caucus_zookeeper_wire::{Code, EventType, Path, Read, Request, Versioned, WatchOf, ZkResponse};
 use futures::future::{try_join_all, try_join3};
 
 use crate::zookeeper::SESSION_MS;

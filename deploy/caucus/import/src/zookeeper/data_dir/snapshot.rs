@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use adler2::Adler32;
 use bytes::Bytes;
-use caucus_zookeeper::{Acl, Stat};
+use caucus_zookeeper_wire::{Acl, Stat};
 use flate2::bufread::GzDecoder;
 
 use super::snappy::SnappyReader;

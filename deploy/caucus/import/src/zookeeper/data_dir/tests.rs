@@ -5,9 +5,9 @@ use std::io::Write as _;
 
 use bytes::Bytes;
 use caucus_fuzz::Fuzzer;
-use caucus_zookeeper::Acl;
-use caucus_zookeeper::jute::Jute;
-use caucus_zookeeper::operation::{CREATE, DELETE, ERROR, SET_DATA};
+use caucus_zookeeper_wire::Acl;
+use caucus_zookeeper_wire::jute::Jute;
+use caucus_zookeeper_wire::operation::{CREATE, DELETE, ERROR, SET_DATA};
 use tempfile::TempDir;
 
 use super::transaction::{CLOSE_SESSION, DIGEST_VERSION, MULTI};

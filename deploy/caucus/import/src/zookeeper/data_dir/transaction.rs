@@ -1,11 +1,11 @@
 //! Decodes a transaction of a log into the changes that it makes.
 
 use bytes::Bytes;
-use caucus_zookeeper::jute::{Input, Jute, Malformed};
-use caucus_zookeeper::operation::{
+use caucus_zookeeper_wire::jute::{Input, Jute, Malformed};
+use caucus_zookeeper_wire::operation::{
     CHECK, CREATE, CREATE_CONTAINER, CREATE_TTL, CREATE2, DELETE, ERROR, SET_DATA,
 };
-use caucus_zookeeper::{Acl, SetAcl, SetData};
+use caucus_zookeeper_wire::{Acl, SetAcl, SetData};
 
 use super::tree::{CONTAINER_OWNER, TTL_OWNER};
 

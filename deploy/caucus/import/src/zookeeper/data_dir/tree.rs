@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_zookeeper::{Acl, Stat, path};
+use caucus_zookeeper_wire::{Acl, Stat, path};
 
 use super::transaction::{LoggedChange, LoggedCreate, LoggedTxn};
 use crate::zookeeper::source::{CONFIG_PATH, SourceTree, SourceZnode, parent, shown};

@@ -2,8 +2,8 @@
 
 use std::pin::Pin;
 
-use caucus_etcd::etcdserverpb as pb;
-use caucus_etcd::v3electionpb as election;
+use caucus_etcd_wire::etcdserverpb as pb;
+use caucus_etcd_wire::v3electionpb as election;
 use election::election_server::Election;
 use futures::future;
 use futures::stream::{self, Stream, StreamExt as _};
@@ -102,7 +102,7 @@ impl Watch for Fake {
         request: Request<Streaming<pb::WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let event = pb::WatchResponse {
-            events: vec![caucus_etcd::mvccpb::Event::default()],
+            events: vec![caucus_etcd_wire::mvccpb::Event::default()],
             ..pb::WatchResponse::default()
         };
         let guard = Guard(self.seen.clone());

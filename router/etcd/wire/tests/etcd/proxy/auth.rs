@@ -1,6 +1,6 @@
 //! The proxy of the Auth service.
 
-use caucus_etcd::etcdserverpb as pb;
+use caucus_etcd_wire::etcdserverpb as pb;
 use pb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 

@@ -1,8 +1,8 @@
 //! The proxies of the Watch, Lease, Lock and Election services.
 
-use caucus_etcd::etcdserverpb as pb;
-use caucus_etcd::v3electionpb as election;
-use caucus_etcd::v3lockpb as lock;
+use caucus_etcd_wire::etcdserverpb as pb;
+use caucus_etcd_wire::v3electionpb as election;
+use caucus_etcd_wire::v3lockpb as lock;
 use election::election_server::Election;
 use futures::{Stream, StreamExt as _, future};
 use lock::lock_server::Lock;

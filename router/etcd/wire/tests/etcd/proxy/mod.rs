@@ -1,8 +1,8 @@
 //! An implementation of the services that forwards to another server over gRPC.
 
-use caucus_etcd::etcdserverpb as pb;
-use caucus_etcd::v3electionpb::election_client::ElectionClient;
-use caucus_etcd::v3lockpb::lock_client::LockClient;
+use caucus_etcd_wire::etcdserverpb as pb;
+use caucus_etcd_wire::v3electionpb::election_client::ElectionClient;
+use caucus_etcd_wire::v3lockpb::lock_client::LockClient;
 use pb::auth_client::AuthClient;
 use pb::cluster_client::ClusterClient;
 use pb::cluster_server::Cluster;

@@ -11,7 +11,7 @@ use caucus_api::placement::{
     Error, FollowMap, LastGranted, LastGrantedRevision, Map, Operate, Request, Response,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_client::{Leading, Maps, PlacementClient, PlacementError};
+use caucus_node_client::{Leading, Maps, PlacementClient, PlacementError};
 use caucus_peer::{Frame, Link};
 use caucus_ring::{ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Rules};
 use prost::Message;

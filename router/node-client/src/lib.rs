@@ -11,7 +11,7 @@
 //! ```
 //! # use std::sync::Arc;
 //! # use caucus_api::{Groups, ReplyTo, shard::{Reply, Request, SessionProgress}};
-//! # use caucus_client::{LinksOptions, NodeLinks};
+//! # use caucus_node_client::{LinksOptions, NodeLinks};
 //! # use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 //! # use caucus_ring::NodeId;
 //! /// Data groups that reply to every request at revision 7.
@@ -29,7 +29,7 @@
 //! let links = NodeLinks::new(peers, LinksOptions::default(), 1, Some(here));
 //! let reply = links.node(NodeId(1), "this process").submit(Request::default())?.await?;
 //! assert_eq!(reply.revision, 7);
-//! # Ok::<(), caucus_client::CallError>(()) }).unwrap();
+//! # Ok::<(), caucus_node_client::CallError>(()) }).unwrap();
 //! ```
 //!
 //! Requests that are queued for a node while its task is not running are sent in one frame; there is no other batching.

@@ -12,7 +12,7 @@ use caucus_api::shard::{
     Get, LatchCall, LeaseCall, List, Replies, Reply, Request, Requests, SessionProgress,
 };
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody};
-use caucus_client::{CallError, LinksOptions, NodeHandle, NodeLinks};
+use caucus_node_client::{CallError, LinksOptions, NodeHandle, NodeLinks};
 use caucus_peer::{Frame, Service};
 use caucus_ring::NodeId;
 use prost::Message;
