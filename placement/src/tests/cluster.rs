@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use caucus_api::placement::{FollowMap, Register};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_node_client::PlacementClient;
 use caucus_engine::memory::MemoryEngine;
+use caucus_node_client::PlacementClient;
 use caucus_peer::{
     Frame, Handler, Hello, Link, Peers, PeersOptions, ServerOptions, Service, TcpNet, serve,
 };

@@ -11,8 +11,8 @@ use caucus_api::placement::{
     Report, Request, leaving_node, move_report, move_status,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_node_client::{PlacementClient, PlacementError};
 use caucus_engine::memory::MemoryEngine;
+use caucus_node_client::{PlacementClient, PlacementError};
 use caucus_ring::{FormatLevel, GroupId, GroupState};
 use prost::Message as _;
 

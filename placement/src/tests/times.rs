@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use caucus_api::placement::{GrantRequest, TimeMark, TimesQuery};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_node_client::PlacementClient;
 use caucus_engine::memory::MemoryEngine;
+use caucus_node_client::PlacementClient;
 use caucus_ring::FormatLevel;
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use tokio::time::{sleep, timeout};

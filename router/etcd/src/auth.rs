@@ -6,9 +6,9 @@ use caucus_access::{AccountChangeError, AccountSelector};
 use caucus_accounts::{
     Access, AccountRefusal, Change, NewUser, Permission, PermissionRevocation, ROOT, RoleBinding,
 };
-use caucus_node_client::AuthSnapshot;
 use caucus_etcd_wire::etcdserverpb::auth_server::Auth;
 use caucus_etcd_wire::{Refusal, etcdserverpb as pb};
+use caucus_node_client::AuthSnapshot;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};

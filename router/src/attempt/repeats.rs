@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use caucus_api::{Failure, RequestBody};
-use caucus_node_client::{CallError, Pending};
 use caucus_metrics::overload::count_suppressed_retry;
+use caucus_node_client::{CallError, Pending};
 use caucus_ring::NodeId;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};

@@ -10,7 +10,9 @@ use std::time::Duration;
 use caucus_access::{Frontend, Peer};
 use caucus_tls::Stream;
 use caucus_zookeeper_wire::jute::{Input, Jute, Malformed, frame};
-use caucus_zookeeper_wire::{Code, ReplyHeader, Request, SYNC_CONNECTED, WatcherEvent, ZkResponse, xid};
+use caucus_zookeeper_wire::{
+    Code, ReplyHeader, Request, SYNC_CONNECTED, WatcherEvent, ZkResponse, xid,
+};
 use futures::future::OptionFuture;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::placement::DiskReport;
-use caucus_node_client::PlacementClient;
 use caucus_engine::{Engine, Stats};
+use caucus_node_client::PlacementClient;
 use caucus_peer::{Hello, Listener, Peers, PeersOptions};
 use caucus_planted::Mark;
 use caucus_raft::{Host, HostError, HostParts};

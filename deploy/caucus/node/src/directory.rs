@@ -9,9 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, RwLockReadGuard, Weak};
 
-use caucus_node_client::PlacementClient;
 use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
 use caucus_metrics::BackgroundTask;
+use caucus_node_client::PlacementClient;
 use caucus_peer::Link;
 use caucus_raft::Directory;
 use caucus_ring::ClusterMap;

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_node_client::Maps;
 use caucus_engine::{Engine, Error, Space, SpaceState, WriteBatch, keys};
 use caucus_metrics::BackgroundTask;
+use caucus_node_client::Maps;
 use caucus_raft::run_blocking;
 use caucus_ring::{FormatLevel, GroupId, NodeId};
 use caucus_sync::Backoff;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::recovery::{Lineage, LostNodes};
-use caucus_node_client::PlacementClient;
 use caucus_engine::{Engine, Space, WriteBatch, keys};
 use caucus_metrics::BackgroundTask;
+use caucus_node_client::PlacementClient;
 use caucus_peer::{FenceRecord, Peers};
 use caucus_sync::watch;
 use prost::Message;

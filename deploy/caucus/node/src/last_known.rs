@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_accounts::{Accounts, AccountsDelta};
-use caucus_node_client::{AuthCache, Maps};
 use caucus_engine::{Engine, Error, Space, WriteBatch, keys};
 use caucus_metrics::BackgroundTask;
+use caucus_node_client::{AuthCache, Maps};
 use caucus_ring::ClusterMap;
 use caucus_sync::{Mutex, watch};
 use prost::Message;

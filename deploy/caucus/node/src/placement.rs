@@ -13,8 +13,8 @@ use caucus_api::placement::{
 };
 use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_node_client::{AuthCache, LocalPlacement, Maps, PlacementClient, PlacementError};
 use caucus_metrics::BackgroundTask;
+use caucus_node_client::{AuthCache, LocalPlacement, Maps, PlacementClient, PlacementError};
 use caucus_placement::Placement;
 use caucus_ring::{FormatLevel, NodeId};
 use caucus_shard::{AdaptiveTimeout, PlacementReporter, RevisionSource};

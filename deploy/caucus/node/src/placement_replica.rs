@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use caucus_api::placement::{FindMember, MemberStatus};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_node_client::{Leading, Maps, PlacementClient};
 use caucus_metrics::BackgroundTask;
+use caucus_node_client::{Leading, Maps, PlacementClient};
 use caucus_placement::{Placement, PlacementParts};
 use caucus_raft::Host;
 use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId};

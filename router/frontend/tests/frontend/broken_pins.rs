@@ -8,9 +8,9 @@ use caucus_api::shard::{
     Answer, Followed, Item, Ranged, Record, Reply, Request, SessionProgress, TxnDone,
 };
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, TxnOpAnswer};
-use caucus_node_client::AuthCache;
 use caucus_frontend::Frontend;
 use caucus_frontend::http::HttpOptions;
+use caucus_node_client::AuthCache;
 use caucus_recipes::Freshness;
 use caucus_recipes::config::{self, ConfigWatch, Path, ReadPoint};
 use caucus_recipes::services::{RegistryScan, ServiceWatch};

@@ -13,8 +13,10 @@ use caucus_api::{
     Failure, Groups, LeaseStepKind, PlacementResponseBody, ReplyBody, ReplyTo, RequestBody, TxnOp,
     TxnOpAnswer, WriteAction,
 };
-use caucus_node_client::{AuthCache, LinksOptions, LocalPlacement, Maps, NodeLinks, PlacementClient};
 use caucus_frontend::Frontend;
+use caucus_node_client::{
+    AuthCache, LinksOptions, LocalPlacement, Maps, NodeLinks, PlacementClient,
+};
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 use caucus_recipes::topics::{StartOffset, Subscription};
 use caucus_ring::NodeId;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use caucus_api::shard::{Answer, Item, List, Listed, Problem, Ranged, Record, Txn, TxnDone, Write};
 use caucus_api::txn::{TxnBuilder, reads_only};
 use caucus_api::{Failure, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
-use caucus_node_client::AuthCache;
 use caucus_frontend::Frontend;
+use caucus_node_client::AuthCache;
 use caucus_recipes::topics::{
     self, Policy, StartOffset, Subscription, TopicDelivery, TopicGeneration,
 };

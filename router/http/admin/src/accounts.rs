@@ -11,11 +11,11 @@ use caucus_accounts::{
     AccountRefusal, Accounts, Change, ChangeOptions, ClusterPrivilege, NAME_BYTES_MAX, NewRole,
     ROOT, Role, User, UserLimits, UserSpec,
 };
-use caucus_node_client::AuthSnapshot;
 use caucus_http_types::accounts::{
     self as shown, Auth, AuthSession, AuthToken, Duty, Privilege, RequestedDuty,
     RequestedPrivilege, RoleLimits, RoleSet, Roles, SignIn, Switch, UserSet, Users,
 };
+use caucus_node_client::AuthSnapshot;
 use http::header::SET_COOKIE;
 use http::{HeaderMap, HeaderValue, StatusCode};
 

@@ -9,7 +9,9 @@ use std::time::Duration;
 use caucus_etcd_wire::etcdserverpb::lease_client::LeaseClient;
 use caucus_etcd_wire::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use caucus_etcd_wire::v3electionpb::election_client::ElectionClient;
-use caucus_etcd_wire::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
+use caucus_etcd_wire::v3electionpb::{
+    CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest,
+};
 use caucus_etcd_wire::v3lockpb::lock_client::LockClient;
 use caucus_etcd_wire::v3lockpb::{LockRequest, UnlockRequest};
 use caucus_tests::http::Client;

@@ -1,7 +1,9 @@
 //! A keepalive for a lease that does not exist returns a TTL of zero, not an error.
 
 use caucus_etcd_wire::etcdserverpb::lease_client::LeaseClient;
-use caucus_etcd_wire::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest};
+use caucus_etcd_wire::etcdserverpb::{
+    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest,
+};
 use caucus_tests::{DevCluster, Options};
 use tokio::sync::mpsc;
 

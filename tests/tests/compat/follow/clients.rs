@@ -104,7 +104,9 @@ fn a_deposed_primary_confirms_nothing_and_keeps_its_keys_readable() {
     follow_primary(&second, &first);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let address = zookeeper_address(&first.address(1)).to_string();
-    let opened = runtime.block_on(caucus_zookeeper_wire::client::Client::open(&address, 30_000));
+    let opened = runtime.block_on(caucus_zookeeper_wire::client::Client::open(
+        &address, 30_000,
+    ));
     let mut session = opened.expect("a session");
     run(&second, "follow promote --force --yes").succeeds();
     await_phase(&first, "deposed");

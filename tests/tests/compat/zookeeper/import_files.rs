@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use caucus_tests::process::{Finished, run_at};
 use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper_wire::client::Client;
-use caucus_zookeeper_wire::{Acl, Create, CreateTtl, Request, SetAcl, SetData, Versioned, ZkResponse};
+use caucus_zookeeper_wire::{
+    Acl, Create, CreateTtl, Request, SetAcl, SetData, Versioned, ZkResponse,
+};
 use serde_json::json;
 use tempfile::TempDir;
 

@@ -7,12 +7,12 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::{Buf as _, Bytes};
 use caucus_access::AdmissionGate;
 use caucus_cancellation::{CancellationTrial, ResourceGauges, SETTLE, TrialError, TrialResult};
+use caucus_zookeeper_server::Server;
 use caucus_zookeeper_wire::jute::{Input, Jute as _, frame};
 use caucus_zookeeper_wire::{
     Acl, Code, ConnectRequest, Create, Path, Read, ReplyHeader, Request, SetData, SetWatches,
     Versioned, WatchOf, xid,
 };
-use caucus_zookeeper_server::Server;
 use futures::FutureExt as _;
 use futures::future::maybe_done;
 use tokio::task::unconstrained;

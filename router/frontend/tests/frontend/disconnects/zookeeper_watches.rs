@@ -8,11 +8,11 @@ use caucus_api::txn::TxnBuilder;
 use caucus_api::{RequestBody, WriteAction, znode};
 use caucus_cancellation::SETTLE;
 use caucus_ring::FormatLevel;
+use caucus_zookeeper_server::Server;
 use caucus_zookeeper_wire::jute::Jute as _;
 use caucus_zookeeper_wire::{
     Read, ReplyHeader, Request, SetData, SetWatches, SetWatches2, WatcherEvent, xid,
 };
-use caucus_zookeeper_server::Server;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use prost::Message as _;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use caucus_zookeeper_server::FOUR_LETTER_COMMANDS;
 use caucus_zookeeper_wire::Request;
 use caucus_zookeeper_wire::jute::Input;
-use caucus_zookeeper_server::FOUR_LETTER_COMMANDS;
 use serde_json::Value;
 
 use super::messages;

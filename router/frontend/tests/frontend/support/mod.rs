@@ -9,10 +9,10 @@ pub mod groups;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_node_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_frontend::Frontend;
 use caucus_frontend::http::traces::Traces;
 use caucus_frontend::http::{HttpOptions, ServingNode, start};
+use caucus_node_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 use caucus_ring::{
     ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId, Replica,

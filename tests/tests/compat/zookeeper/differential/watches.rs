@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use caucus_zookeeper_wire::client::ZkReply;
-use caucus_zookeeper_wire::{Code, EventType, Request, SetWatches, SetWatches2, WatchOf, WatcherEvent};
+use caucus_zookeeper_wire::{
+    Code, EventType, Request, SetWatches, SetWatches2, WatchOf, WatcherEvent,
+};
 
 // The watcher types of `checkWatches` and `removeWatches`.
 const CHILD: i32 = 1;
