@@ -85,7 +85,7 @@ impl Client {
             return Ok(None);
         };
         self.endpoints.read::<Record>(&body)?;
-        self.endpoints.read_values(&body).map(Some)
+        self.endpoints.read(&body).map(Some)
     }
 
     /// Returns a key's value as the exact bytes that were written, or `None` if the key does not exist.

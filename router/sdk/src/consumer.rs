@@ -55,7 +55,7 @@ impl SharedConsumer {
         let endpoints = self.client.endpoints();
         let response = endpoints.send(&request).await?;
         let page: FetchedMessages = endpoints.read(&response)?;
-        let verbatim: FetchedMessages<Value> = endpoints.read_values(&response)?;
+        let verbatim: FetchedMessages<Value> = endpoints.read(&response)?;
         let delivery = |(fields, message): (&MessageInfo, Value)| DeliveredMessage {
             offset: fields.offset,
             deliveries: page.times,

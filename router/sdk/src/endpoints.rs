@@ -463,7 +463,7 @@ impl Endpoints {
     /// Sends a request and parses the JSON response. An empty body is null. [`Value`] stores decimal numbers as floats;
     /// [`send_for_text`](Self::send_for_text) preserves them.
     pub async fn send_for_json(&self, request: &Ask) -> Result<Value, Error> {
-        self.read_values(&self.send(request).await?)
+        self.read(&self.send(request).await?)
     }
 
     /// Sends a request and returns the response as raw JSON text. An empty body is null.
@@ -471,8 +471,7 @@ impl Endpoints {
         self.read(&self.send(request).await?)
     }
 
-    /// Like [`Endpoints::send`], but parses the response as a `T`. A `T` with a [`Value`] needs
-    /// [`read_values`](Self::read_values) instead.
+    /// Like [`Endpoints::send`], but parses the response as a `T`.
     pub async fn send_for<T: DeserializeOwned>(&self, request: &Ask) -> Result<T, Error> {
         self.read(&self.send(request).await?)
     }
@@ -481,13 +480,6 @@ impl Endpoints {
     pub fn read<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {
         let body = if body.is_empty() { b"null" } else { body };
         serde_json::from_slice(body).map_err(|error| self.unreadable(&error))
-    }
-
-    /// Like [`read`](Self::read), for a type that holds users' JSON as a [`Value`]. This function also bounds the depth of
-    /// that JSON, which could otherwise overflow the stack.
-    pub fn read_values<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Error> {
-        caucus_json::check(body).map_err(|error| self.unreadable(&error))?;
-        self.read(body)
     }
 
     fn unreadable(&self, error: &serde_json::Error) -> Error {

@@ -91,7 +91,7 @@ impl Lines {
         let Some(line) = self.next_line().await? else {
             return Ok(None);
         };
-        match caucus_json::value(&line) {
+        match serde_json::from_slice(&line) {
             Ok(message) => Ok(Some((message, line))),
             Err(error) => Err(self.cut(format!("a message is not valid JSON: {error}"))),
         }

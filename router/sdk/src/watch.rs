@@ -108,7 +108,7 @@ impl Watch {
             };
             self.stream.resume_after(revision);
             if head.event == "changes" {
-                return match caucus_json::value(&line) {
+                return match serde_json::from_slice(&line) {
                     Ok(message) => Ok((message, line)),
                     Err(why) => Err(Error::unreadable(format!(
                         "changes of revision {revision}: {why}"

@@ -26,11 +26,11 @@ const FUNCTION_LINES_MAX: usize = 70;
 const CRATE_LINES_MAX: usize = 20_000;
 
 /// The workspace crates that each crate may depend on. Dependencies point one way: pure crates depend on nothing except
-/// `sync`, `json`, `metrics` and `planted`, which is empty in release builds, and the three services know each other only through `api`.
+/// `sync`, `text`, `metrics` and `planted`, which is empty in release builds, and the three services know each other only through `api`.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-ring", ""),
     ("caucus-accounts", ""),
-    ("caucus-json", ""),
+    ("caucus-text", ""),
     ("caucus-lineage", ""),
     ("caucus-planted", ""),
     ("caucus-sync", ""),
@@ -291,7 +291,7 @@ fn directories_form_layers() {
     assert_none("dependencies against the layers", &wrong);
 }
 
-/// Returns the workspace crates in any dependency table. Every crate may use `sync` and `json`, and its tests the fuzz
+/// Returns the workspace crates in any dependency table. Every crate may use `sync` and `text`, and its tests the fuzz
 /// harness, the generator of names and the sampler.
 fn uses(manifest: &toml::Table) -> BTreeSet<String> {
     const FOR_TESTS: [&str; 3] = ["caucus-fuzz", "caucus-planted", "caucus-sample"];
@@ -302,7 +302,7 @@ fn uses(manifest: &toml::Table) -> BTreeSet<String> {
     let names = tables.flat_map(|(table, entries)| entries.keys().map(move |name| (table, name)));
     names
         .filter(|(table, name)| *table != "dev-dependencies" || !FOR_TESTS.contains(&name.as_str()))
-        .filter(|(_, name)| *name != "caucus-sync" && *name != "caucus-json")
+        .filter(|(_, name)| *name != "caucus-sync" && *name != "caucus-text")
         .filter_map(|(_, name)| Some(name.strip_prefix("caucus-")?.to_owned()))
         .collect()
 }

@@ -16,8 +16,7 @@ pub(crate) fn parse<T: DeserializeOwned + Default>(text: &[u8]) -> Result<T, Str
     if let Ok(message) = T::deserialize(&mut Deserializer::from_slice(text)) {
         return Ok(message);
     }
-    let value = caucus_json::check(text)
-        .and_then(|()| Value::deserialize(&mut Deserializer::from_slice(text)));
+    let value = Value::deserialize(&mut Deserializer::from_slice(text));
     let mut value = value.map_err(|error| match error.classify() {
         serde_json::error::Category::Eof => "unexpected EOF".to_owned(),
         _ => error.to_string(),

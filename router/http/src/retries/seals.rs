@@ -119,7 +119,7 @@ fn without_wait(path: &str, body: &[u8]) -> Option<Vec<u8>> {
     if !path.starts_with("/v1/topics/") || !path.ends_with("/fetch") {
         return None;
     }
-    let mut fields = caucus_json::value(strip_bom(body)).ok()?;
+    let mut fields: Value = serde_json::from_slice(strip_bom(body)).ok()?;
     fields.as_object_mut()?.remove("wait");
     serde_json::to_vec(&fields).ok()
 }
@@ -128,5 +128,5 @@ fn may_set_password(path: &str, body: &[u8]) -> bool {
     let has_none = |user: Value| user.is_object() && user["password"].is_null();
     path.starts_with("/v1/users/")
         && !body.is_empty()
-        && !caucus_json::value(strip_bom(body)).is_ok_and(has_none)
+        && !serde_json::from_slice(strip_bom(body)).is_ok_and(has_none)
 }

@@ -241,7 +241,7 @@ fn parse_schema(job: &Job) -> Result<Value, String> {
     {
         return Err(why);
     }
-    match caucus_json::value(&job.schema).map_err(|error| error.to_string())? {
+    match serde_json::from_slice(&job.schema).map_err(|error| error.to_string())? {
         schema @ (Value::Object(_) | Value::Bool(_)) => Ok(schema),
         _ => Err("a schema must be a JSON object or a boolean".to_owned()),
     }

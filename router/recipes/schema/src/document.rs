@@ -89,7 +89,7 @@ fn json(bytes: &[u8]) -> Result<ParsedDocument, ParseFailure> {
     if let Some(field) = ambiguity::find(bytes).map_err(malformed)? {
         return Err(ParseFailure::Field(field.pointer, field.why.to_owned()));
     }
-    let value = caucus_json::value(bytes);
+    let value = serde_json::from_slice::<Value>(bytes);
     value.map(ParsedDocument::Json).map_err(malformed)
 }
 

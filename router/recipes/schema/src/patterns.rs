@@ -200,7 +200,7 @@ pub(crate) fn validator_options() -> ValidatorOptions {
         // This format would parse a value as a pattern, without a size limit.
         .with_format("regex", |_: &str| true)
         // The default check of `contentMediaType` has no bound on the depth.
-        .with_content_media_type("application/json", |text| caucus_json::value(text).is_ok())
+        .with_content_media_type("application/json", |text| serde_json::from_str::<Value>(text).is_ok())
 }
 
 struct InterpretedKeyword {

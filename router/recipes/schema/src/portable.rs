@@ -17,7 +17,7 @@ const SUBSCHEMAS_MAX: usize = 4096;
 const COPIES_BYTES_MAX: usize = 64 << 20;
 
 pub(crate) fn check(json: &[u8]) -> bool {
-    let parsed = (json.len() <= SCHEMA_BYTES_MAX).then(|| caucus_json::value(json));
+    let parsed = (json.len() <= SCHEMA_BYTES_MAX).then(|| serde_json::from_slice::<Value>(json));
     let Some(Ok(mut schema)) = parsed else {
         return false;
     };

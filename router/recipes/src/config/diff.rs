@@ -100,7 +100,7 @@ fn read(record: Option<&Record>) -> Option<Option<&RawValue>> {
         return None;
     }
     // Parse the value fully once, which bounds its nesting depth for the recursive diff.
-    caucus_json::value(&record.value).ok()?;
+    serde_json::from_slice::<serde_json::Value>(&record.value).ok()?;
     serde_json::from_slice(&record.value).ok().map(Some)
 }
 

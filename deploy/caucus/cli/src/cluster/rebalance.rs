@@ -205,7 +205,7 @@ fn read(file: &Path) -> Result<SavedPlan, Fatal> {
 }
 
 fn parse(text: &str) -> Result<SavedPlan, Fatal> {
-    let json = caucus_json::value(text).map_err(Fatal::setup)?;
+    let json: Value = serde_json::from_str(text).map_err(Fatal::setup)?;
     let steps = json["steps"].as_array();
     let steps = steps.ok_or_else(|| Fatal::setup("the list `steps` is missing"))?;
     if !steps.iter().all(Value::is_object) {

@@ -34,7 +34,7 @@ pub(super) async fn run(target: &ClientArgs) -> Result<(), Fatal> {
     loop {
         let query = Query("/v1/follow/verify".to_owned()).with("revision", revision);
         let request = get(query.with("cursor", cursor).0).wait(PART_WAIT);
-        let part: ComparedPart<Value> = endpoints.read_values(&endpoints.send(&request).await?)?;
+        let part: ComparedPart<Value> = endpoints.read(&endpoints.send(&request).await?)?;
         total.keys += part.keys;
         total.different += part.different;
         total.differences.extend(part.differences);

@@ -96,7 +96,7 @@ impl SchemaFile {
         {
             return Err(Fatal::setup(format!("{}: {why}", text::name(path))));
         }
-        let schema = caucus_json::value(&text).map_err(malformed)?;
+        let schema: Value = serde_json::from_str(&text).map_err(malformed)?;
         let draft = schema["$schema"]
             .as_str()
             .unwrap_or(default_draft)

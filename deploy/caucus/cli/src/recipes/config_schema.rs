@@ -129,7 +129,7 @@ fn declare(schema: String, formats: Vec<String>) -> Result<String, Fatal> {
     }
     let formats = Value::from(formats);
     let declaration = format!("\"{FORMATS_KEYWORD}\":{formats}");
-    let parsed = caucus_json::value(&schema).map_err(Fatal::setup)?;
+    let parsed: Value = serde_json::from_str(&schema).map_err(Fatal::setup)?;
     match (parsed.get(FORMATS_KEYWORD), schema.strip_prefix('{')) {
         (Some(declared), _) if *declared == formats => Ok(schema),
         (Some(_), _) => Err(Fatal::setup(format!(

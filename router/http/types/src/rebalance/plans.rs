@@ -3,7 +3,6 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 use crate::ring::RangeMove;
 use crate::{is_default, or_default};
@@ -49,11 +48,7 @@ pub struct PlanToApply {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub original: Option<OriginalPlan>,
     /// With this field and without `original`, the plan predates release 0.5.0, and moves only vnodes.
-    #[serde(
-        default,
-        deserialize_with = "bounded_value",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub groups: Option<Value>,
     /// Validates the plan and returns its steps, without starting it.
     #[serde(
@@ -62,12 +57,6 @@ pub struct PlanToApply {
         skip_serializing_if = "is_default"
     )]
     pub dry_run: bool,
-}
-
-fn bounded_value<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
-    let json = Option::<Box<RawValue>>::deserialize(deserializer)?;
-    let value = json.map(|json| caucus_json::value(json.get()));
-    value.transpose().map_err(serde::de::Error::custom)
 }
 
 impl PlanToApply {

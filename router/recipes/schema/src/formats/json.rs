@@ -4,7 +4,7 @@ use super::tree::{SourceNode, SourceValue, too_deep};
 use super::{Format, SyntaxError};
 
 pub(super) fn parse(text: &str) -> Result<SourceValue, SyntaxError> {
-    let value = caucus_json::value(text).map_err(|error| {
+    let value = serde_json::from_str(text).map_err(|error| {
         let (line, column) = (error.line(), error.column());
         let source = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
         let rest = source.get(column.saturating_sub(1)..).unwrap_or_default();

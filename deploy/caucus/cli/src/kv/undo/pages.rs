@@ -58,9 +58,7 @@ pub(super) async fn send(
             .retry_for(RETRY_TIMEOUT)
     };
     match endpoints.send_each(build).await {
-        Ok(page) => caucus_json::check(&page)
-            .and_then(|()| serde_json::from_slice(&page))
-            .map_err(Fatal::failed),
+        Ok(page) => serde_json::from_slice(&page).map_err(Fatal::failed),
         Err(error) => Err(match error.code() {
             Some("not_found") => {
                 Fatal::failed("the node runs a release without undo; upgrade it first")

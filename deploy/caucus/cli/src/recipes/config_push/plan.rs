@@ -34,7 +34,7 @@ fn content_type(path: &str, bytes: &[u8], old: Option<&StoredValue>) -> String {
     let was_json = old_type.and_then(|it| Format::of(it, "")) == Some(Format::Json);
     let named = Format::of_name(path);
     // Programs receive `application/json` as a parsed value, but that type cannot hold every file unchanged.
-    let is_parsed = (was_json || named == Some(Format::Json)) && caucus_json::value(bytes).is_ok();
+    let is_parsed = (was_json || named == Some(Format::Json)) && serde_json::from_slice::<serde_json::Value>(bytes).is_ok();
     let chosen = match (named, old_type) {
         _ if is_parsed => JSON,
         (None, _) if was_json => Format::Json.content_type(),
