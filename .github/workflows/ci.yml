@@ -29,8 +29,8 @@ jobs:
         ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag')
         && '--privileged --volume /dev:/dev' || '' }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/cache@v4
+      - uses: actions/checkout@v7
+      - uses: actions/cache@v6
         with:
           path: |
             ~/.cache/caucus
@@ -38,7 +38,7 @@ jobs:
             target
           key: gate-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock', 'deploy/local/lib/*', 'deploy/local/toolchains') }}
           restore-keys: gate-
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none

@@ -18,7 +18,7 @@ jobs:
     outputs:
       jobs: ${{ steps.list.outputs.jobs }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - id: list
         run: echo "jobs=$(tests/long/weekly --list | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
 
@@ -40,11 +40,11 @@ jobs:
         ${{ matrix.job == 'full-disk' && '--privileged --volume /dev:/dev' || '' }}
     steps:
       # The upgrade and Helm tests take earlier releases from the history.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       # The jobs only read the gate's cache, because caches of their own would evict it.
-      - uses: actions/cache/restore@v4
+      - uses: actions/cache/restore@v6
         with:
           path: |
             ~/.cache/caucus
@@ -52,7 +52,7 @@ jobs:
             target
           key: gate-${{ hashFiles('rust-toolchain.toml', 'Cargo.lock', 'deploy/local/lib/*', 'deploy/local/toolchains') }}
           restore-keys: gate-
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -65,7 +65,7 @@ jobs:
       - if: failure()
         run: tar -czf logs.tar.gz --ignore-failed-read target/applications target/node-logs target/sim* target/tmp /tmp/*-caucus-pauses
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: logs-${{ matrix.job }}
           path: logs.tar.gz
