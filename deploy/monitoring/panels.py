@@ -90,6 +90,6 @@ def dashboard(name: str, title: str, panels: Sequence[Json]) -> Json:
                  current={"text": "All", "value": "$__all"})]
     link = {"type": "dashboards", "tags": ["caucus"], "title": "Caucus", "asDropdown": True, "includeVars": True,
             "keepTime": True, "icon": "external link", "tooltip": "", "targetBlank": False}
-    return {"uid": f"caucus-{name}", "title": f"Caucus: {title}", "tags": ["caucus"], "schemaVersion": 38, "editable": True,
+    return {"uid": f"caucus-{name}", "title": f"Caucus: {title}", "tags": ["caucus"], "schemaVersion": 42, "editable": True,
             "refresh": "10s", "time": {"from": "now-1h", "to": "now"}, "timezone": "browser", "links": [link],
             "templating": {"list": variables}, "panels": placed}

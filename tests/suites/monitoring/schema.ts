@@ -1,9 +1,9 @@
 // The type of a dashboard file: Grafana's schema of dashboards, with the schema of each panel's plugin.
 import type { GraphFieldConfig, TableCellOptions, TableFieldOptions } from "@grafana/schema";
-import type { Options as Stat } from "@grafana/schema/dist/types/raw/composable/stat/panelcfg/x/StatPanelCfg_types.gen";
-import type { Options as Table } from "@grafana/schema/dist/types/raw/composable/table/panelcfg/x/TablePanelCfg_types.gen";
-import type { Options as Graph } from "@grafana/schema/dist/types/raw/composable/timeseries/panelcfg/x/TimeSeriesPanelCfg_types.gen";
-import type { Dashboard, FieldConfig, MatcherConfig, Panel } from "@grafana/schema/dist/types/raw/dashboard/x/dashboard_types.gen";
+import type { Options as Stat } from "@grafana/schema/dist/esm/raw/composable/stat/panelcfg/x/StatPanelCfg_types.gen";
+import type { Options as Table } from "@grafana/schema/dist/esm/raw/composable/table/panelcfg/x/TablePanelCfg_types.gen";
+import type { Options as Graph } from "@grafana/schema/dist/esm/raw/composable/timeseries/panelcfg/x/TimeSeriesPanelCfg_types.gen";
+import type { Dashboard, FieldConfig, MatcherConfig, Panel } from "@grafana/schema/dist/esm/raw/dashboard/x/Dashboard_types.gen";
 
 // JSON holds the values of enums.
 type Json<T> = T extends string ? `${T}` : T extends object ? { [Key in keyof T]: Json<T[Key]> } : T;
