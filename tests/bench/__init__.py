@@ -9,7 +9,6 @@ pods           operations on a large store of pods
 profiles       CPU profiles
 publish        writes the figures of one build into the manual
 python_client  load through the Python client
-tenancy        users and their limits
 turns          alternates the systems, and repeats disturbed turns
 watch_stream   a gRPC client of etcd's Watch service
 """

@@ -9,18 +9,21 @@ import multiprocessing
 import os
 import pathlib
 import random
+import re
 import secrets
 import ssl
 import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 
 from bench.figures import Figure
-from bench.tenancy import ALLOWANCE
-from lib.pyharness import machine
+from lib.pyharness import machine, manual
 from lib.pyharness.system import Failed, die_with_parent
 from long.applications.kube_apiserver import CONFIG_MAPS_PATH, ApiServer
 from long.applications.kube_clients import SECRETS_PATH
 
+GUIDE = "docs/operate/sharing.md"
+# The limits of the guide's role for tenants, by their option of `caucus role set`.
+ALLOWANCE = {name: int(value) for name, value in re.findall(r"--(\S+) (\d+)", manual.block(GUIDE, "Preparing the cluster"))}
 METHODS = ("PATCH", "GET")
 RATE = 40
 CLIENTS = 8

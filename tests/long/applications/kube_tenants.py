@@ -22,13 +22,13 @@ import urllib.error
 import urllib.request
 
 from bench.figures import figure_table
-from bench.tenancy import ALLOWANCE, GUIDE
 from lib.pyharness import cli, manual, programs, report
 from lib.pyharness.cluster import ALL_ROLES, Cluster
 from lib.pyharness.machine import note
 from lib.pyharness.system import Failed, await_condition
 from long.applications import kube_flood, kube_release
 from long.applications.kube_apiserver import CONFIG_MAPS_PATH, ApiServer
+from long.applications.kube_flood import ALLOWANCE, GUIDE
 
 EVENTS_PATH = "/api/v1/namespaces/default/events"
 EXPECTED_METRICS = {
