@@ -1,13 +1,15 @@
-"""Takes the cluster of one fixture through an upgrade."""
+"""Takes the cluster of one release through an upgrade."""
 
 import contextlib
+import itertools
 import pathlib
 import signal
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
-from lib.pyharness.system import NODES, Failed, await_condition
+from lib.pyharness.system import Failed, await_condition
 from suites.releases import fixture
 from suites.releases.cluster import ReleaseCluster
+from suites.releases.fixture import FLOOR, LATEST, Exchange
 from upgrade.znodes import GET_DATA, SEQUENTIAL, Session
 
 TIMEOUT_S = 120
@@ -38,13 +40,22 @@ def expect(expected: object, actual: object, place: str) -> None:
         raise Failed("\n".join(found))
 
 
+def expect_first_level(cluster: ReleaseCluster, level: int) -> None:
+    """No node that has just started has responded at another level."""
+    expect({level}, cluster.first_levels, f"{cluster.name}: the set of levels in the first responses")
+
+
+def repeat(cluster: ReleaseCluster, exchanges: Iterable[Exchange], nodes: Iterable[int]) -> None:
+    """Sends the requests through the nodes in turn, and requires the original responses."""
+    for old, node in zip(exchanges, itertools.cycle(nodes), strict=False):
+        new = cluster.exchange(old["method"], old["path"], old["body"], old["idempotency_key"], node)
+        expect(old, new, f"{old['method']} {old['path']}: ")
+
+
 def verify_and_write(cluster: ReleaseCluster, manifest: fixture.Manifest, stage: str) -> None:
     """Repeats all reads and keyed writes of the manifest, and then adds new ones to it."""
     print(f"{cluster.name}: {stage}", flush=True)
-    expect(manifest["level"], cluster.get("/v1/cluster")["level"], "the format level")
-    for index, old in enumerate(manifest["exchanges"]):
-        new = cluster.exchange(old["method"], old["path"], old["body"], old["idempotency_key"], 1 + index % NODES)
-        expect(old, new, f"{old['method']} {old['path']}: ")
+    repeat(cluster, manifest["exchanges"], cluster.nodes)
     if manifest["znodes"]:
         expect(manifest["znodes"], cluster.read_znodes(), "znodes")
     last = max(exchange["response"].get("revision", 0) for exchange in manifest["exchanges"])
@@ -54,16 +65,14 @@ def verify_and_write(cluster: ReleaseCluster, manifest: fixture.Manifest, stage:
     manifest["exchanges"] += written
 
 
-def raise_level(cluster: ReleaseCluster) -> int:
-    """Finalizes the upgrade, and returns the latest level that the binary supports."""
-    def levels() -> set[int]:
+def finalize(cluster: ReleaseCluster) -> None:
+    def levels() -> set[int | None]:
         return {node["level"] for node in cluster.get("/v1/cluster")["nodes"]}
 
-    await_condition("heartbeats of all nodes", lambda: len(levels()) == 1 and all(levels()), TIMEOUT_S, 0.1)
-    [latest] = levels()
+    await_condition(f"reports of level {LATEST} from all nodes", lambda: levels() == {LATEST}, TIMEOUT_S, 0.1)
+    expect(FLOOR, cluster.get("/v1/cluster")["level"], "the format level before finalization")
     cluster.command("cluster", "upgrade")
-    await_condition(f"level {latest}", lambda: cluster.get("/v1/cluster")["level"] == latest, TIMEOUT_S, 0.1)
-    return latest
+    await_condition(f"level {LATEST}", lambda: cluster.get("/v1/cluster")["level"] == LATEST, TIMEOUT_S, 0.1)
 
 
 def update_stored_objects(cluster: ReleaseCluster) -> None:
@@ -91,21 +100,22 @@ def use_znodes_and_users(cluster: ReleaseCluster) -> None:
     cluster.command("kv", "get", "/app/name", "--user", "ann:released")
 
 
-def check(release: str, directory: pathlib.Path, binary: pathlib.Path) -> tuple[int, int]:
-    """Returns the format levels before and after the upgrade."""
+def check_release(release: str, directory: pathlib.Path, binary: pathlib.Path) -> None:
     manifest = fixture.unpack(release, directory / release)
-    stored_level = manifest["level"]
     with ReleaseCluster(release, directory, binary, manifest["port"]) as cluster:
+        # Only a cluster at the floor can roll back, and therefore keeps its level.
+        is_at_floor = manifest["level"] == FLOOR
+        expect_first_level(cluster, FLOOR if is_at_floor else LATEST)
         verify_and_write(cluster, manifest, "opened")
-        manifest["level"] = raise_level(cluster)
-        verify_and_write(cluster, manifest, "upgraded")
+        if is_at_floor:
+            finalize(cluster)
+            verify_and_write(cluster, manifest, "finalized")
         for stage, sign in (("crashed", signal.SIGKILL), ("restarted", signal.SIGINT)):
             cluster.kill_all(sign)
             cluster.launch_all()
+            expect_first_level(cluster, LATEST)
             verify_and_write(cluster, manifest, stage)
         update_stored_objects(cluster)
         cluster.command("group", "verify")
         if manifest["znodes"]:
             use_znodes_and_users(cluster)
-    print(f"{release}: passed, from format level {stored_level} to {manifest['level']}", flush=True)
-    return stored_level, manifest["level"]

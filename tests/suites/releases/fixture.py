@@ -3,14 +3,18 @@
 import json
 import lzma
 import pathlib
+import re
 import subprocess
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 from lib.pyharness.system import NODES
 
 FIXTURES = pathlib.Path(__file__).resolve().parent / "fixtures"
 SUFFIX = ".tar.xz"
 MANIFEST = "manifest.json"
+# `FormatLevel::FLOOR` and `FormatLevel::LATEST` of the binary under test.
+FLOOR = 14
+LATEST = 15
 
 
 class Exchange(TypedDict):
@@ -24,6 +28,27 @@ class Exchange(TypedDict):
     response: Any
 
 
+class Transaction(TypedDict):
+    """A transaction that increments absent keys in several groups."""
+
+    idempotency_key: str
+    keys: list[str]
+    # The transaction is in doubt if its client has received no revision.
+    revision: int | None
+
+
+class Move(TypedDict):
+    vnodes: list[int]
+    to: int
+
+
+class Crash(TypedDict):
+    """The work that was running when the nodes were killed."""
+
+    transactions: list[Transaction]
+    moves: list[Move]
+
+
 class Manifest(TypedDict):
     level: int
     # The client port of node 1.
@@ -31,24 +56,35 @@ class Manifest(TypedDict):
     exchanges: list[Exchange]
     # The results of `ReleaseCluster.read_znodes`. The first release has neither znodes nor users.
     znodes: list[str]
+    crash: NotRequired[Crash]
 
 
 def releases() -> list[str]:
     return sorted(path.name.removesuffix(SUFFIX) for path in FIXTURES.glob(f"*{SUFFIX}"))
 
 
-def pack(release: str, directory: pathlib.Path, manifest: Manifest) -> None:
+def exists(name: str) -> bool:
+    """A fixture of two clusters has two archives, whose names extend its own."""
+    return any(FIXTURES.glob(f"{name}{SUFFIX}")) or any(FIXTURES.glob(f"{name}-primary{SUFFIX}"))
+
+
+def pack(name: str, directory: pathlib.Path, manifest: Manifest) -> None:
     """Omits RocksDB's diagnostic logs, which contain absolute paths."""
+    archive = FIXTURES / f"{name}{SUFFIX}"
+    archive.parent.mkdir(exist_ok=True)
     (directory / MANIFEST).write_text(json.dumps(manifest, indent=1))
-    subprocess.run(["tar", "--create", "--xz", "--file", FIXTURES / f"{release}{SUFFIX}", "--exclude=LOG*", "--sort=name",
+    subprocess.run(["tar", "--create", "--xz", "--file", archive, "--exclude=LOG*", "--sort=name",
                     "--owner=0", "--group=0", "--numeric-owner", "--mtime=2000-01-01", MANIFEST,
                     *(f"n{node}" for node in range(1, NODES + 1))], cwd=directory, check=True)
 
 
-def unpack(release: str, directory: pathlib.Path) -> Manifest:
-    directory.mkdir()
+def unpack(name: str, directory: pathlib.Path) -> Manifest:
+    directory.mkdir(parents=True)
     # Python decompresses the archive, so that the test does not require the `xz` program.
-    archive = lzma.decompress((FIXTURES / f"{release}{SUFFIX}").read_bytes())
+    archive = lzma.decompress((FIXTURES / f"{name}{SUFFIX}").read_bytes())
     subprocess.run(["tar", "--extract", "--file=-"], input=archive, cwd=directory, check=True)
     manifest: Manifest = json.loads((directory / MANIFEST).read_text())
+    for exchange in manifest["exchanges"]:
+        # Releases up to 0.6.0 also served the history of a key under this path.
+        exchange["path"] = re.sub(r"^(/v1/kv/.+)/history$", r"\1?history", exchange["path"])
     return manifest

@@ -50,7 +50,7 @@ COMMANDS = [
 ]
 READS = [
     "kv?prefix=/app/", "kv?prefix=/counts/", "kv?prefix=/jobs/", "kv?prefix=/pods/", "kv/%2F%C3%BCber%2Fa%20b%25",
-    "kv/%2Fapp%2Fname/history", "kv/%2Fgone/history", "kv/%2Fleased%2Fkey", "locks/release", "elections/release/leader",
+    "kv/%2Fapp%2Fname?history", "kv/%2Fgone?history", "kv/%2Fleased%2Fkey", "locks/release", "elections/release/leader",
     "counters/tickets", "barriers/gate", "config/app/db/pool", "config/app/db/pool?history", "config/app/db/pool?schema",
     "config/app/*.yml?schema", "config/app/pool.yml", "services/web", "services/cache/one", "services/db/one",
     "topics/news/messages?from=first", "topics/news/consumers/reader", "members/workers", "users", "roles", "quotas", "routes",

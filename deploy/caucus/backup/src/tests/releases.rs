@@ -33,6 +33,8 @@ async fn the_chains_of_all_releases_are_restored_and_continued() {
         ("format-1", Kind::Full),
         ("level-11", Kind::Changes),
         ("level-12", Kind::Changes),
+        ("level-13", Kind::Changes),
+        ("level-14", Kind::Changes),
     ] {
         let fixture = format!("{}/testdata/{release}", env!("CARGO_MANIFEST_DIR"));
         let (fixture, (_folder, place)) = (Destination::open(&fixture).unwrap(), temporary());
