@@ -3,6 +3,8 @@
 import base64
 import hashlib
 import json
+import pathlib
+import signal
 import subprocess
 import time
 import urllib.error
@@ -13,12 +15,12 @@ from typing import Any
 
 from lib.pyharness.cluster import Cluster, dev_settings
 from lib.pyharness.system import NODES, Failed
+from suites.releases.fixture import FLOOR, LATEST
 from upgrade import znodes
 
 GROUPS = 4
 KEYS = 50
 PODS_PER_TXN = 50
-RELEASE_0_5_LEVEL = 13
 FINISHED_WITHIN_S = 120
 
 
@@ -37,8 +39,14 @@ class MixedCluster(Cluster):
         self.config_file(node).write_bytes(subprocess.check_output(command, cwd=self.directory))
 
     def settings_of(self, node: int) -> list[str]:
-        """The file is complete, and an old release may not know the harness's default settings."""
+        """The file is complete."""
         return []
+
+    def install(self, node: int, binary: pathlib.Path) -> None:
+        """Performs one step of a rolling restart."""
+        self.kill(node, signal.SIGTERM)
+        self.binary = binary
+        self.restart(node)
 
     def ask(self, node: int, method: str, path: str, body: str | bytes | None = None,
             headers: dict[str, str] | None = None) -> tuple[int, str]:
@@ -64,10 +72,18 @@ class MixedCluster(Cluster):
         return {self.ask(node, "GET", f"/v1/kv/{name}")[0] for name in keys for node in self.nodes}
 
     def key_per_group(self) -> dict[int, str]:
-        """Returns an unused key of each group. No key is in vnode 0, which the test moves."""
+        """Returns an unused key of each group. No key is in vnode 0, which `check_lease_move` moves."""
         names = [f"/spread{number}/keys/{uuid.uuid4().hex}" for number in range(12 * GROUPS)]
         places = {name: self.request(f"/v1/ring?key={name}") for name in names}
         return {place["group"]: name for name, place in places.items() if place["vnode"]}
+
+    def owners(self, vnode: int) -> set[int]:
+        """Returns the group of a vnode, according to each node."""
+        return {self.call(node, "GET", f"/v1/vnodes/{vnode}")["group"] for node in self.nodes}
+
+    def move(self, node: int, vnode: int, group: int) -> None:
+        self.call(node, "POST", "/v1/vnodes/move", {"vnodes": [vnode], "to": group})
+        eventually("a move", lambda: self.owners(vnode) == {group} and not self.request("/v1/rebalance")["moves"])
 
     def write(self) -> None:
         for number in range(self.keys, self.keys + KEYS):
@@ -75,7 +91,7 @@ class MixedCluster(Cluster):
             if status not in {200, 201}:
                 raise Failed(f"a write was rejected: {text}")
         self.keys += KEYS
-        znodes.exercise(self.listeners.get("zookeeper", []), b"/%d" % self.keys, self.put_znode)
+        znodes.exercise(self.listeners["zookeeper"], b"/%d" % self.keys, self.put_znode)
 
     def put_znode(self, node: int, path: bytes) -> None:
         status, text = self.ask(node, "PUT", "/v1/kv/%2F%40zk%2Fmain" + path.decode().replace("/", "%2F"), "1")
@@ -114,6 +130,17 @@ class MixedCluster(Cluster):
                 values = [pair["value"] for pair in self.etcd(node, "range", request).get("kvs", [])]
                 if values != [pod(number, version) for number in numbers]:
                     raise Failed(f"node {node} has lost version {version} of a pod in the page starting at {first}")
+
+
+def expect(what: str, found: object, expected: object) -> None:
+    if found != expected:
+        raise Failed(f"{what}: expected {expected!r}, found {found!r}")
+
+
+def finalize(call: Callable[[str, str], Any]) -> None:
+    """Raises the format level, which the upgraded nodes must not have raised themselves. `call` sends a request."""
+    expect("the level before finalization", call("GET", "/v1/cluster")["level"], FLOOR)
+    expect("the level after finalization", call("POST", "/v1/cluster/upgrade")["level"], LATEST)
 
 
 def eventually(what: str, is_done: Callable[[], bool]) -> None:

@@ -5,10 +5,10 @@ import uuid
 from typing import Any
 
 from lib.pyharness.system import Failed
-from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster
+from upgrade.cluster import MixedCluster
 
 
-def check_conditions(cluster: MixedCluster, node: int, level: int) -> None:
+def check_conditions(cluster: MixedCluster, node: int) -> None:
     name = uuid.uuid4().hex
     key = f"/v1/kv/{name}"
 
@@ -35,18 +35,9 @@ def check_conditions(cluster: MixedCluster, node: int, level: int) -> None:
     # The comparison has whitespace that the stored value lacks.
     send("PUT", key, '{"a":1}')
     send("POST", "/v1/txn", {"if": [{"key": name, "value": {"a": 1}}], "then": [{"delete": {"key": name}}]})
-    expect(key, "value", None if level >= RELEASE_0_5_LEVEL else {"a": 1})
+    expect(key, "value", None)
 
-    # Up to level 13, the index entry changes with its checked instance. The check connects to the node itself.
-    host, port = cluster.endpoints[node - 1].rsplit(":", 1)
-    instance = {"address": host, "port": int(port), "check": {"tcp": int(port), "interval": 1}, "critical_after": 60}
-    for method, content, version in (("PUT", json.dumps(instance), 1), ("DELETE", None, None)):
-        status, text = cluster.ask(node, method, f"/v1/services/{name}/one", content)
-        if status != 204:
-            raise Failed(f"{method} of a checked instance got status {status} on node {node}: {text}")
-        expect(f"/v1/kv//@checks/all/{name}%00one", "version", version if level <= RELEASE_0_5_LEVEL else None)
-
-    # The catalog evaluates the condition and keeps the roles once the format level allows it.
+    # The catalog evaluates the condition and keeps the roles.
     user = f"/v1/users/{name}"
     send("PUT", user, {"roles": ["root"]}, {"if-none-match": "*"})
     send("PUT", user, {"roles": []}, {"if-none-match": "*"}, holds=False)
@@ -55,22 +46,19 @@ def check_conditions(cluster: MixedCluster, node: int, level: int) -> None:
     cluster.ask(node, "DELETE", user)
     expect(user, "roles", None)
 
-    # A role stores a cost limit once the format level allows it, and keeps it when a client omits it.
+    # A role keeps its cost limit when a client omits it.
     role, limits = f"/v1/roles/{name}", {"bytes_per_s": 1000}
-    status, text = cluster.ask(node, "PUT", role, json.dumps({"limits": limits}))
-    if level >= RELEASE_0_5_LEVEL:
-        send("PUT", role, {})
-        expect(role, "limits", limits)
-        cluster.ask(node, "DELETE", role)
-    elif json.loads(text).get("limits") or status < 400:
-        raise Failed(f"node {node} accepted a cost limit at format level {level}: {text}")
+    send("PUT", role, {"limits": limits})
+    send("PUT", role, {})
+    expect(role, "limits", limits)
+    cluster.ask(node, "DELETE", role)
     expect(role, "limits", None)
 
-    # The late retry runs again until the format level records responses.
+    # The late retry receives the recorded response, and does not run again.
     topic = f"/v1/topics/{name}"
     for count, headers in ((1, {"idempotency-key": name}), (2, None), (1, {"idempotency-key": name})):
         send("PUT", topic, {"retention": {"messages_max": count}}, headers)
-    expect(topic, "retention", {"messages_max": 2 if level >= RELEASE_0_5_LEVEL else 1})
+    expect(topic, "retention", {"messages_max": 2})
 
     # A topic has a generation, whichever release has created or deleted it.
     for writer in cluster.nodes:

@@ -3,20 +3,19 @@
 import json
 import time
 import uuid
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from lib.pyharness.system import Failed
-from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster, eventually
+from upgrade.cluster import MixedCluster, eventually, expect
 
 SHORT_TTL_S = 3
 LONG_TTL_S = 3600
 
 
-def prepare_lease_move(cluster: MixedCluster, node: int, level: int) -> Callable[[], None]:
-    """Attaches a key to a lease of vnode 0, and returns the check to run after that vnode has moved."""
+def check_lease_move(cluster: MixedCluster, node: int) -> None:
+    """Attaches keys to a lease of vnode 0, before and after that vnode moves."""
     keys = cluster.key_per_group()
-    lease = str(cluster.request("/v1/ring")["vnodes"] * cluster.revision())
+    lease = format(cluster.request("/v1/ring")["vnodes"] * cluster.revision(), "x")
     cluster.call(node, "POST", "/v1/leases", {"ttl": LONG_TTL_S, "lease": lease})
     source = cluster.call(node, "GET", "/v1/vnodes/0")["group"]
 
@@ -25,21 +24,16 @@ def prepare_lease_move(cluster: MixedCluster, node: int, level: int) -> Callable
         return cluster.ask(node, "POST", "/v1/txn", json.dumps(txn), {"idempotency-key": idempotency_key})
 
     original = attach([keys[source]], lease)
-
-    def check() -> None:
-        retry = attach([keys[source]], lease)
-        if original[0] != 200 or (level >= RELEASE_0_5_LEVEL and retry != original):
-            raise Failed(f"a retry after the move of its lease returned {retry}, not {original}")
-        fresh = [f"{key}-fresh" for key in keys.values()]
-        status, text = attach(fresh, uuid.uuid4().hex)
-        if status != 200 and (level >= RELEASE_0_5_LEVEL or "lease_not_found" not in text):
-            raise Failed(f"a cross-group attach after a move got status {status}: {text}")
-        if cluster.statuses(fresh) != {200 if status == 200 else 404}:
-            raise Failed(f"the keys contradict the response to their attach: {text}")
-        cluster.call(node, "DELETE", f"/v1/leases/{lease}")
-        eventually("the deletion of a moved lease's keys", lambda: cluster.statuses([keys[source], *fresh]) == {404})
-
-    return check
+    expect(f"the status of the attach {original}", original[0], 200)
+    cluster.move(node, 0, min(keys.keys() - {source}))
+    expect("a retry after the move of its lease", attach([keys[source]], lease), original)
+    fresh = [f"{key}-fresh" for key in keys.values()]
+    status, text = attach(fresh, uuid.uuid4().hex)
+    if status != 200:
+        raise Failed(f"a cross-group attach after a move got status {status}: {text}")
+    expect("the statuses of the attached keys", cluster.statuses(fresh), {200})
+    cluster.call(node, "DELETE", f"/v1/leases/{lease}")
+    eventually("the deletion of a moved lease's keys", lambda: cluster.statuses([keys[source], *fresh]) == {404})
 
 
 def check_lease_ends(cluster: MixedCluster, node: int) -> None:
@@ -52,7 +46,6 @@ def check_lease_ends(cluster: MixedCluster, node: int) -> None:
             keys.append(f"{base}-{ttl}")
             cluster.call(node, "POST", "/v1/txn", {"then": [{"put": {"key": keys[-1], "value": 1, "lease": leases[-1]}}]})
             cluster.call(node, "POST", f"/v1/leases/{leases[-1]}/keepalive")
-    # Below level 13, the transactions can starve the deletions, so the load must end.
     until = time.monotonic() + SHORT_TTL_S + 1
 
     def contend(writer: int) -> None:

@@ -12,13 +12,11 @@ from typing import Any
 
 from lib.pyharness.cluster import COMMAND_TIMEOUT_S
 from lib.pyharness.system import Failed
-from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster, eventually
+from upgrade.cluster import MixedCluster, expect
 from upgrade.leases import LONG_TTL_S
 from upgrade.transfers import PAUSE_S, encoded, put
-from upgrade.users import expect
 
-RELEASE_0_4_LEVEL = 12
-# The purge of these keys takes several entries at every level.
+# The purge of these keys takes several entries.
 KEYS = 2500
 KEYS_PER_TXN = 100
 PAGE = 500
@@ -46,8 +44,7 @@ class ListedVnode:
         return int(self.cluster.etcd(self.node, "txn", {"success": operations})["header"]["revision"])
 
     def attach(self, names: list[str], lease: str) -> int:
-        """Attaches the keys one by one, because a cross-group attach after a move requires level 13."""
-        return max(self.write([{"requestPut": {"key": name, "lease": lease}}]) for name in names)
+        return self.write([{"requestPut": {"key": name, "lease": lease}} for name in names])
 
     def check_pages(self, node: int) -> None:
         for revision, names in self.names_at.items():
@@ -76,19 +73,17 @@ class ListedVnode:
         for names, lease in itertools.product((self.attached[:1], self.attached), (self.lease, "0")):
             expect(f"a comparison with lease {lease} through node {node}", self.has_lease(node, names, lease), lease != "0")
 
-    def check_negative_lease(self, level: int) -> None:
-        """Below level 13, a negative ID matches no key, whichever release compares it."""
+    def check_negative_lease(self) -> None:
         lease, names = f"-{self.lease}", [encoded(f"{name}-negative") for name in self.spread.values()]
         self.cluster.call(self.node, "POST", "/v3/lease/grant", {"ID": lease, "TTL": LONG_TTL_S})
         self.attach(names, lease)
         for node, compared in itertools.product(self.cluster.nodes, (names[:1], names)):
-            expect(f"a comparison with a negative lease through node {node}", self.has_lease(node, compared, lease),
-                   level >= RELEASE_0_5_LEVEL)
+            expect(f"a comparison with a negative lease through node {node}", self.has_lease(node, compared, lease), True)
         self.cluster.call(self.node, "POST", "/v3/lease/revoke", {"ID": lease})
 
     @contextlib.contextmanager
-    def checked(self, level: int) -> Iterator[None]:
-        """Runs the checks during a block and after it. Below level 13, a listing that overlaps a move may be incomplete."""
+    def checked(self) -> Iterator[None]:
+        """Runs the checks during a block and after it."""
         stopped = threading.Event()
 
         def run(node: int) -> None:
@@ -97,8 +92,7 @@ class ListedVnode:
                 is_last = stopped.wait(PAUSE_S)
                 self.check_pages(node)
                 self.check_comparisons(node)
-                if is_last or level >= RELEASE_0_5_LEVEL:
-                    self.check_listings(node)
+                self.check_listings(node)
 
         with ThreadPoolExecutor() as pool:
             readers = pool.map(run, self.cluster.nodes)
@@ -108,29 +102,15 @@ class ListedVnode:
                 stopped.set()
             list(readers)
 
-    def owners(self) -> set[int]:
-        return {self.cluster.call(node, "GET", f"/v1/vnodes/{self.vnode}")["group"] for node in self.cluster.nodes}
 
-    def move(self, group: int) -> None:
-        self.cluster.call(self.node, "POST", "/v1/vnodes/move", {"vnodes": [self.vnode], "to": group})
-        eventually("a move", lambda: self.owners() == {group} and not self.cluster.request("/v1/rebalance")["moves"])
-
-
-def checked_listings(cluster: MixedCluster, level: int) -> contextlib.AbstractContextManager[None]:
-    """Runs the checks during a block that raises the level."""
-    return ListedVnode(cluster, 1).checked(level) if level >= RELEASE_0_4_LEVEL else contextlib.nullcontext()
-
-
-def check_listings(cluster: MixedCluster, node: int, level: int) -> None:
-    """Moves a vnode away and back, and then compares the replicas of all groups. The old release must be at least 0.4.0."""
-    if level < RELEASE_0_4_LEVEL:
-        return
+def check_listings(cluster: MixedCluster, node: int) -> None:
+    """Moves a vnode away and back, and then compares the replicas of all groups."""
     listed = ListedVnode(cluster, node)
-    listed.check_negative_lease(level)
-    (source,) = listed.owners()
+    listed.check_negative_lease()
+    (source,) = cluster.owners(listed.vnode)
     for group in (min(listed.spread.keys() - {source}), source):
-        with listed.checked(level):
-            listed.move(group)
+        with listed.checked():
+            cluster.move(node, listed.vnode, group)
     cluster.call(node, "POST", "/v3/lease/revoke", {"ID": listed.lease})
     compare_replicas(cluster)
 

@@ -3,7 +3,7 @@
 import json
 
 from lib.pyharness.system import Failed
-from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster
+from upgrade.cluster import MixedCluster
 
 
 def create(cluster: MixedCluster, name: str) -> tuple[int, str]:
@@ -13,18 +13,17 @@ def create(cluster: MixedCluster, name: str) -> tuple[int, str]:
     return cluster.ask(1, "POST", "/v1/txn", json.dumps(txn), {"idempotency-key": name})
 
 
-def check_results(cluster: MixedCluster, originals: dict[str, tuple[int, tuple[int, str]]]) -> None:
-    """Compacts all history, and repeats each transaction. `originals` has the level and the response of each name."""
+def check_results(cluster: MixedCluster, originals: dict[str, tuple[int, str]]) -> None:
+    """Compacts all history, and repeats each transaction. `originals` has the response of each name."""
     revision = cluster.etcd(1, "put", {"key": "cmVzdWx0cw=="})["header"]["revision"]
     cluster.etcd(1, "compaction", {"revision": revision})
-    for name, (level, original) in originals.items():
-        status, text = create(cluster, name)
-        is_forgotten = level < RELEASE_0_5_LEVEL and json.loads(text).get("code") == "results_forgotten"
-        if original[0] != 200 or not (is_forgotten or (status, text) == original):
-            raise Failed(f"the retry of a transaction from level {level} returned {text}, not {original}")
+    for name, original in originals.items():
+        retry = create(cluster, name)
+        if original[0] != 200 or retry != original:
+            raise Failed(f"the retry of the {name} transaction returned {retry}, not {original}")
 
 
-def check_refused_retry(cluster: MixedCluster, node: int, level: int) -> None:
+def check_refused_retry(cluster: MixedCluster, node: int) -> None:
     """Repeats a cross-group transaction whose own put makes its comparisons exceed a participant's byte limit."""
     counter, large, *_ = sorted(cluster.key_per_group().values())
     writes = [{"increment": {"key": counter, "by": 1}}, {"put": {"key": large, "value": "v" * 100_000}}]
@@ -32,7 +31,7 @@ def check_refused_retry(cluster: MixedCluster, node: int, level: int) -> None:
     original, retry = (cluster.ask(node, "POST", "/v1/txn", txn, {"idempotency-key": counter}) for _ in range(2))
     if any(cluster.call(reader, "GET", f"/v1/kv/{counter}")["value"] != 1 for reader in cluster.nodes):
         raise Failed("a retried cross-group transaction was applied twice")
-    if original[0] != 200 or (level >= RELEASE_0_5_LEVEL and retry != original):
+    if original[0] != 200 or retry != original:
         raise Failed(f"the retry of a cross-group transaction returned {retry}, not {original}")
 
 

@@ -17,6 +17,7 @@ from suites.standby.checker import Violation
 from suites.standby.sequence import finish
 from suites.standby.stores import Caucus, Etcd, Store, default_etcd, eventually
 from suites.standby.world import World, new_world
+from upgrade.cluster import finalize
 
 JOBS = 4
 SHARD_NODE = 2
@@ -71,7 +72,8 @@ class Pair:
             self.world.heal(cluster)
 
     def raise_level(self, cluster: Caucus) -> None:
-        self.world.log(f"{cluster} has level {cluster.call('POST', '/v1/cluster/upgrade')['level']}")
+        self.world.log(f"finalize the upgrade of {cluster}")
+        finalize(cluster.call)
         self.world.check()
 
     def standby(self) -> Caucus:

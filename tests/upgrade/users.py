@@ -7,15 +7,13 @@ import base64
 import contextlib
 import json
 import pathlib
-import signal
 import uuid
 from typing import Any
 
 from lib.pyharness.system import Failed
 from upgrade import znodes
-from upgrade.cluster import RELEASE_0_5_LEVEL, MixedCluster, eventually
+from upgrade.cluster import MixedCluster, eventually, expect, finalize
 
-LEASE_OWNERS_LEVEL = 6
 PASSWORD = "upgrade-password"
 LEASE = {"ttl": 3600}
 DENIED = 403
@@ -40,11 +38,6 @@ class User:
         if status >= 300:
             raise Failed(f"{request} of {self.name} failed on node {node}: {text}")
         return json.loads(text or "null")
-
-
-def expect(what: str, found: object, expected: object) -> None:
-    if found != expected:
-        raise Failed(f"{what}: expected {expected!r}, found {found!r}")
 
 
 def sized(data: bytes) -> bytes:
@@ -116,16 +109,16 @@ class Users:
         self.leases = [kept]
         eventually("the revocations", lambda: all(user.ask(node, f"GET /v1/kv/{name}")[0] == 404 for name in attached))
 
-    def check_restores(self, node: int, level: int) -> None:
-        """From level 13, an ACL stops the restores of other users, but not those of its importer."""
+    def check_restores(self, node: int) -> None:
+        """An ACL stops the restores of other users, but not those of its importer."""
         expected = {}
         for permissions in (READ, ALL):
             path = f"/{uuid.uuid4().hex}".encode()
             for data in (b"old", b"ann"):
                 self.ann.call(node, "POST /v1/restore", backup_entry(path, data, permissions))
-            is_protected = permissions == READ and level >= RELEASE_0_5_LEVEL
+            is_protected = permissions == READ
             status, text = self.bob.ask(node, "POST /v1/restore", backup_entry(path, b"bob", ALL))
-            expect(f"the status of the restore {text} at level {level}", status, DENIED if is_protected else 200)
+            expect(f"the status of the restore {text}", status, DENIED if is_protected else 200)
             expected[path] = znodes.sized(b"ann" if is_protected else b"bob")
         with contextlib.ExitStack() as stack:
             for endpoint in self.cluster.listeners["zookeeper"]:
@@ -133,19 +126,18 @@ class Users:
                 session.authenticate(f"ann:{PASSWORD}".encode())
                 expect("the restored znodes", {it: session.call(znodes.GET_DATA, it, b"\0")[:7] for it in expected}, expected)
 
-    def check(self, node: int, level: int) -> None:
+    def check(self, node: int) -> None:
         self.check_retries(self.ann, node, f"key-{len(self.responses)}")
         self.check_leases(self.ann, node)
-        self.check_restores(node, level)
+        self.check_restores(node)
 
-    def check_separation(self, has_legacy_users: bool) -> None:
-        """At level 13, no user receives another's response, and a recreated user inherits no lease."""
+    def check_separation(self) -> None:
+        """No user receives another's response, and a recreated user inherits no lease."""
         _, key, (lease, *_) = self.responses[-1]
-        response = json.loads(self.bob.ask(1, "POST /v1/leases", LEASE, key)[1])
-        expect("another user's grant", response.get("code"), "idempotency_key_reused" if has_legacy_users else None)
+        other_lease = self.bob.call(1, "POST /v1/leases", LEASE, key)["lease"]
         newcomer = self.add("cleo")
         self.check_retries(newcomer, 2, key)
-        if lease in (response.get("lease"), self.responses[-1][2][0]):
+        if lease in (other_lease, self.responses[-1][2][0]):
             raise Failed("two users have received the same lease")
         self.check_leases(newcomer, 3)
         for name, owned in (("ann", lease), ("cleo", self.leases[0][1])):
@@ -153,23 +145,18 @@ class Users:
             expect(f"a revocation by the recreated {name}", self.add(name).ask(2, f"DELETE /v1/leases/{owned}")[0], DENIED)
 
 
-def upgrade_with_users(cluster: MixedCluster, new: pathlib.Path) -> None:
-    old_level = cluster.call(1, "GET", "/v1/cluster").get("level", 1)
-    if old_level < LEASE_OWNERS_LEVEL:
-        print("the old release has no lease owners, so the phase with users does not apply", flush=True)
-        return
+def upgrade_with_users(cluster: MixedCluster, old: pathlib.Path, new: pathlib.Path) -> None:
     users = Users(cluster)
-    users.check(1, old_level)
-    cluster.binary = new
+    users.check(1)
     for node in sorted(cluster.nodes):
-        cluster.kill(node, signal.SIGTERM)
-        cluster.restart(node)
-        users.check(node, old_level)
-        users.check(node % len(cluster.nodes) + 1, old_level)
-    level = users.root.call(1, "POST /v1/cluster/upgrade", b"")["level"]
+        # Upgrade, roll back, and upgrade again.
+        for binary in (new, old, new):
+            cluster.install(node, binary)
+            users.check(node)
+        users.check(node % len(cluster.nodes) + 1)
+    finalize(lambda method, path: users.root.call(1, f"{method} {path}"))
     for node in cluster.nodes:
-        users.check(node, level)
-    if level >= RELEASE_0_5_LEVEL:
-        users.check_separation(old_level < RELEASE_0_5_LEVEL)
+        users.check(node)
+    users.check_separation()
     cluster.command("group", "verify", "--user", f"root:{PASSWORD}")
-    print(f"the retries, leases and restores of users are correct at levels {old_level} and {level}", flush=True)
+    print("the retries, leases and restores of users are correct before and after finalization", flush=True)
