@@ -34,7 +34,7 @@ use crate::{Error, Reason, Router};
 const LIMIT: Duration = Duration::from_secs(30);
 /// The time within which every group must respond before a compaction.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A node's own pause covers the time before the catalog records the recovery, and the format levels below 13.
+/// A node's own pause covers the time before the catalog records the recovery.
 const PAUSE_AFTER_RECOVERY: Duration = Duration::from_secs(RECOVERY_PAUSE_S as u64);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -193,16 +193,15 @@ impl Router {
         if target <= term.done || !is_forced && !self.may_compact(state).await {
             return Ok(());
         }
-        if state.is_enabled || self.supports_holds() {
-            let command = match is_forced {
-                true => HoldCommand::Force(target),
-                false => HoldCommand::Remove(target),
-            };
-            // A hold may have been taken since `state`, so only the catalog can decide.
-            let removable = self.change_holds(command, deadline).await?.removable;
-            if !planted::is(planted::HOLD_IGNORED) {
-                target = removable;
-            }
+        let command = if is_forced {
+            HoldCommand::Force(target)
+        } else {
+            HoldCommand::Remove(target)
+        };
+        // A hold may have been taken since `state`, so only the catalog can decide.
+        let removable = self.change_holds(command, deadline).await?.removable;
+        if !planted::is(planted::HOLD_IGNORED) {
+            target = removable;
         }
         match self.remove_history(Revision(target), deadline).await {
             Ok(()) => tracing::info!(revision = target, "compacted"),

@@ -8,7 +8,6 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use caucus_api::shard::{self, Write};
 use caucus_api::{ReplyBody, RequestBody};
-use caucus_ring::{ClusterMap, FormatLevel};
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use prost::Message;
@@ -45,7 +44,7 @@ pub enum Op {
         /// The key.
         key: Bytes,
     },
-    /// Reads a key, but omits a large value. Below format level 14, no value is omitted.
+    /// Reads a key, but omits a large value.
     GetUpTo {
         /// The key.
         key: Bytes,
@@ -70,9 +69,7 @@ impl Router {
     pub async fn batch(&self, ops: Vec<Op>, deadline: Instant) -> Vec<Result<OpAnswer, Error>> {
         let count = ops.len();
         let ticket = self.begin(count as u64);
-        let supports_omission = |map: &ClusterMap| map.pending().supports(FormatLevel::Release0_6);
-        let can_omit = self.table().is_some_and(|it| supports_omission(it.map()));
-        let ops = prepare(ops, &ticket, self.rules_version(), can_omit);
+        let ops = prepare(ops, &ticket, self.rules_version());
         let _open = self.count_as_open(count);
         let turns = ops.iter().map(|op| op.turn + 1).max().unwrap_or(0);
         let mut answers: Vec<Option<Result<OpAnswer, Error>>> = Vec::new();
@@ -216,16 +213,11 @@ impl Router {
     }
 }
 
-fn prepare(
-    ops: Vec<Op>,
-    ticket: &SequenceTicket<'_>,
-    rules_version: u64,
-    can_omit: bool,
-) -> Vec<Prepared> {
+fn prepare(ops: Vec<Op>, ticket: &SequenceTicket<'_>, rules_version: u64) -> Vec<Prepared> {
     let get = |key: Bytes, value_bytes_max: u32| {
         let get = shard::Get {
             key: key.clone(),
-            value_bytes_max: if can_omit { value_bytes_max } else { 0 },
+            value_bytes_max,
             ..shard::Get::default()
         };
         (key, RequestBody::Get(get))

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use caucus_api::holds::HoldCommand;
 use caucus_api::{RequestBody, shard};
-use caucus_ring::{Epoch, GroupId, Revision};
+use caucus_ring::{GroupId, Revision};
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
@@ -49,9 +49,8 @@ impl Router {
     /// [`Reason::FutureRevision`] if the revision was never granted.
     pub async fn compact(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
         self.check_granted(revision, deadline).await?;
-        if !self.supports_holds() {
-            return self.discard(revision, true, deadline).await;
-        }
+        // A router that cannot reach the groups must not break any hold.
+        self.serving_table(deadline).await?;
         let now = Instant::now();
         let halfway = now + deadline.saturating_duration_since(now) / 2;
         match self.break_holds(revision, halfway).await {
@@ -111,9 +110,10 @@ impl Router {
         deadline: Instant,
     ) -> Result<(), Error> {
         self.check_granted(revision, deadline).await?;
-        let Some(mut epoch) = self.epoch_with_holds(deadline).await? else {
+        let (holds, mut epoch) = self.call_holds(None, deadline).await?;
+        if !holds.is_enabled {
             return self.discard(revision, is_physical, deadline).await;
-        };
+        }
         if is_physical {
             let floors = self.oldest_readable(false, deadline).await?;
             return match floors
@@ -141,19 +141,6 @@ impl Router {
             let record = Some(HoldCommand::RaiseFloor(revision.0));
             epoch = self.call_holds(record, deadline).await?.1;
         }
-    }
-
-    /// Returns the current epoch if holds are enabled.
-    async fn epoch_with_holds(&self, deadline: Instant) -> Result<Option<Epoch>, Error> {
-        let state = match self.supports_holds() {
-            true => Some(self.call_holds(None, deadline).await?),
-            // The map may be stale, but a leader of an earlier release does not know the request.
-            false => {
-                let soon = deadline.min(Instant::now() + OPTIONAL_TIMEOUT);
-                self.call_holds(None, soon).await.ok()
-            }
-        };
-        Ok(state.and_then(|(state, epoch)| state.is_enabled.then_some(epoch)))
     }
 
     /// Discards history up to a granted revision in all groups. Pins can delay the removal.

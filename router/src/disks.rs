@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_api::placement::{DiskQuery, DiskReport};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
-use caucus_ring::{FormatLevel, Node, NodeId};
+use caucus_ring::{Node, NodeId};
 use futures::future::join_all;
 
 use crate::Router;
@@ -14,10 +14,9 @@ use crate::Router;
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Router {
-    /// Queries all nodes directly, and returns the disks of those that respond. The result is empty below format level 14.
+    /// Queries all nodes directly, and returns the disks of those that respond.
     pub async fn query_disks(&self) -> BTreeMap<NodeId, DiskReport> {
-        let map = self.map();
-        let Some(map) = map.filter(|map| map.pending().supports(FormatLevel::Release0_6)) else {
+        let Some(map) = self.map() else {
             return BTreeMap::new();
         };
         let queries = map.nodes().iter().map(|node| self.query_disk(node));

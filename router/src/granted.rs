@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::state::{OracleRevision, OracleWaiters};
 use crate::{Error, Outcome, Reason, Router};
 
-pub(crate) const UNEXPECTED: &str = "unexpected response from the oracle";
+const UNEXPECTED: &str = "unexpected response from the oracle";
 
 /// The last known state of the placement group. All fields are 0 until this node has contacted the group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

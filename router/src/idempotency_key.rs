@@ -41,23 +41,20 @@ impl IdempotencyKey {
         }
     }
 
-    /// Adds a user to the fingerprint, which a group stores if `is_stored` is set. A retry matches the fingerprint with or
-    /// without the user, so the setting can change between attempts.
+    /// Adds a user to the fingerprint. A retry also matches the fingerprint without the user, which earlier releases
+    /// stored.
     #[must_use]
-    pub fn with_user(self, user: &str, is_stored: bool) -> IdempotencyKey {
+    pub fn with_user(self, user: &str) -> IdempotencyKey {
         let own = xxh3_64_with_seed(user.as_bytes(), self.fingerprint).max(1);
-        self.with_fingerprint(own, is_stored)
+        self.with_fingerprint(own)
     }
 
-    /// Adds another fingerprint of the same request, which a group stores if `is_stored` is set. A retry matches each of
-    /// the key's fingerprints, of which there can be three.
+    /// Replaces the fingerprint that a group stores. A retry still matches the former ones, of which there can be two.
     #[must_use]
-    pub fn with_fingerprint(mut self, mut added: u64, is_stored: bool) -> IdempotencyKey {
+    pub fn with_fingerprint(mut self, fingerprint: u64) -> IdempotencyKey {
         caucus_sync::invariant!(self.alternates[1] == 0, "the key has three fingerprints");
-        if is_stored {
-            std::mem::swap(&mut self.fingerprint, &mut added);
-        }
-        self.alternates = [added, self.alternates[0]];
+        self.alternates = [self.fingerprint, self.alternates[0]];
+        self.fingerprint = fingerprint;
         self
     }
 
@@ -157,10 +154,10 @@ mod tests {
             outcome: crate::Outcome::NotApplied,
         };
         let first = IdempotencyKey::new(&[], b"n", &[]);
-        let key = first.with_fingerprint(7, false).with_fingerprint(8, true);
+        let key = first.with_fingerprint(7).with_fingerprint(8);
         let next = |key: &IdempotencyKey| IdempotencyKey::after(Some(*key), mismatch()).ok();
         let tried = Vec::from_iter(std::iter::successors(Some(key), next).map(|it| it.fingerprint));
-        assert_eq!(tried, [8, first.fingerprint, 7]);
+        assert_eq!(tried, [8, 7, first.fingerprint]);
         assert!(tried.iter().all(|it| key.matches(*it)));
         assert!(!first.matches(0) && next(&first.step(1)).is_none());
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_api::latches::{LatchStep, RENEWAL_INTERVAL};
 use caucus_api::shard::{LatchCall, NoOpMode};
 use caucus_api::{ReplyBody, RequestBody};
-use caucus_ring::{FormatLevel, GroupId};
+use caucus_ring::GroupId;
 use caucus_sync::atomic::Ordering;
 use caucus_sync::watch;
 use futures::future::join_all;
@@ -39,7 +39,7 @@ pub enum LatchProgress {
     },
 }
 
-/// A request's entry in the queues of one group, or in the router's own queues below format level 13.
+/// A request's entry in the queues of one group, or in the router's own queues if it has no map with data groups.
 struct GroupLatches {
     group: Option<GroupId>,
     call: LatchCall,
@@ -87,9 +87,7 @@ impl Router {
         keys: &BTreeSet<(Bytes, LatchMode)>,
         hash: fn(&[u8]) -> u64,
     ) -> Vec<GroupLatches> {
-        let map = self.map();
-        let map =
-            map.filter(|it| it.has_owners() && it.pending().supports(FormatLevel::Release0_5));
+        let map = self.map().filter(|map| map.has_owners());
         let mut calls = BTreeMap::new();
         for (key, mode) in keys {
             let group = map.as_ref().map(|map| map.locate(key).1);

@@ -15,7 +15,7 @@ use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{CheckedLease, LeaseCall, LeaseIds, LeaseNow, LeaseStep, NoOpMode};
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, ReplyBody, RequestBody};
-use caucus_ring::{ClusterMap, FormatLevel, GroupId, Revision, Vnode};
+use caucus_ring::{ClusterMap, GroupId, Revision, Vnode};
 use futures::future::BoxFuture;
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -86,7 +86,6 @@ impl Router {
     /// Grants a lease with the given id, or with a generated one if `id` is `None`. Grants with the same idempotency
     /// key create one lease. `ttl_s` ranges from 1 to [`LEASE_TTL_S_MAX`] seconds.
     /// A generated id avoids unavailable groups, unless an idempotency key determines it.
-    /// An owner requires [`caucus_ring::FormatLevel::Privileges`].
     pub async fn grant_to(
         &self,
         owner: Option<&str>,
@@ -287,38 +286,31 @@ impl Router {
         Ok(self.deletion_revision(revoked, deadline).await)
     }
 
-    /// Revokes a lease. From format level 13, a lease with another revision than `grant` counts as missing.
+    /// Revokes a lease. A lease with another revision than `grant` counts as missing.
     pub async fn revoke_checked(
         &self,
         id: u64,
         grant: Option<Revision>,
         deadline: Instant,
     ) -> Result<Revoked, LeaseError> {
-        let supports = |level| self.map().is_some_and(|map| map.pending().supports(level));
-        let grant = grant.filter(|_| supports(FormatLevel::Release0_5));
         let mut ids = 1;
         let reply = loop {
-            let ticket = supports(FormatLevel::Release0_6).then(|| self.begin(1));
+            let ticket = self.begin(1);
             let lease = CheckedLease {
                 id,
                 grant: grant.map(|grant| grant.0),
-                request: ticket.as_ref().map(|ticket| ticket.id(0)),
+                request: Some(ticket.id(0)),
             };
-            let call = match lease.grant.is_some() || lease.request.is_some() {
-                true => Call::RevokeChecked(lease),
-                false => Call::Revoke(id),
-            };
+            let call = Call::RevokeChecked(lease);
             let result = self.call_home(id, call, deadline).await;
             // A long-idle router has a stale stamp, and the rejection carried a newer revision.
             let is_stale = result.as_ref().is_err_and(crate::Error::is_stale_id);
-            if !is_stale || ids == IDS_MAX || !ticket.is_some_and(|ticket| self.newer(&ticket)) {
+            if !is_stale || ids == IDS_MAX || !self.newer(&ticket) {
                 break result?.1;
             }
             ids += 1;
         };
         let revisions = match reply {
-            // A leader of an earlier release reports only its highest revision.
-            Some(ReplyBody::Outcome(outcome)) if outcome.revision == 0 => 0..=self.highest().0,
             Some(ReplyBody::Outcome(outcome)) => outcome.found_revision..=outcome.revision,
             Some(ReplyBody::Leases(_)) => return Err(LeaseError::NotFound),
             _ => return Err(unexpected_reply(Outcome::Unknown).into()),
@@ -334,11 +326,12 @@ impl Router {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(GroupId, Option<ReplyBody>), crate::Error>> {
         Box::pin(async move {
-            let is_write = matches!(call, Call::Revoke(_) | Call::RevokeChecked(_));
+            let is_write = matches!(call, Call::RevokeChecked(_));
             // The home skips the duplicate check for a missing lease until an attempt may have been executed.
-            let no_op_mode = match &call {
-                Call::RevokeChecked(lease) if lease.request.is_some() => NoOpMode::Skip,
-                _ => NoOpMode::Execute,
+            let no_op_mode = if is_write {
+                NoOpMode::Skip
+            } else {
+                NoOpMode::Execute
             };
             let body = RequestBody::Lease(LeaseCall { call: Some(call) });
             // A revocation may wait for locks, and a second attempt would only wait for the first.

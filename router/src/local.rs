@@ -6,7 +6,7 @@ use std::time::Duration;
 use caucus_api::shard::{ReadMode, Reply};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_node_client::Pending;
-use caucus_ring::{FormatLevel, GroupId, Revision};
+use caucus_ring::{GroupId, Revision};
 use tokio::time::{Instant, timeout_at};
 
 use crate::attempt::{Sent, locate_position};
@@ -29,7 +29,7 @@ impl Router {
         at_least: Revision,
         deadline: Instant,
     ) -> Result<Option<Reply>, Error> {
-        if mode == ReadMode::Leader || !table.map().pending().supports(FormatLevel::Zxids) {
+        if mode == ReadMode::Leader {
             return Ok(None);
         }
         let now = Instant::now();

@@ -98,8 +98,7 @@ impl Router {
     }
 
     /// Returns the revision of a serializable read, and whether the ranges can be read at it without a quorum, using
-    /// [`Listing::near`](crate::Listing::near). A quorum is necessary if the leaders run an earlier release that lacks
-    /// support, or if this node has just started.
+    /// [`Listing::near`](crate::Listing::near). A quorum is necessary if this node has just started.
     pub async fn near_revision(
         &self,
         spans: &[Span],
@@ -345,16 +344,9 @@ impl Router {
         });
         let mut behind = BTreeMap::new();
         for (group, known, call) in join_all(calls).await {
-            match call {
-                Ok(_) => {}
-                // The group's leader runs an earlier release.
-                Err(AttemptError::Failure(Failure::Invalid(_))) => {
-                    return RoundResult { common: 0, ..found };
-                }
-                Err(_) => {
-                    let (rounds, common) = known.unwrap_or((0, before.common));
-                    behind.insert(group, (rounds.saturating_add(1), common));
-                }
+            if call.is_err() {
+                let (rounds, common) = known.unwrap_or((0, before.common));
+                behind.insert(group, (rounds.saturating_add(1), common));
             }
         }
         let common = match behind.values().any(|(rounds, _)| *rounds <= BEHIND_MAX) {

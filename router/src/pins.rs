@@ -5,7 +5,7 @@
 
 use caucus_api::RequestBody;
 use caucus_api::shard::PinHistory;
-use caucus_ring::{FormatLevel, GroupId, Revision};
+use caucus_ring::{GroupId, Revision};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -26,9 +26,7 @@ impl Router {
 
     /// Sends the lowest pin to all nodes, without waiting for them.
     fn send_pin(&self, revision: u64) {
-        let table = self.table();
-        let Some(table) = table.filter(|it| it.map().pending().supports(FormatLevel::Release0_6))
-        else {
+        let Some(table) = self.table() else {
             return;
         };
         let body = RequestBody::PinHistory(PinHistory {

@@ -200,7 +200,7 @@ impl Router {
     /// The health of the cluster according to the placement leader.
     pub async fn health(&self, deadline: Instant) -> HealthSummary {
         match self.reported(Report::default(), deadline).await {
-            // A leader of an earlier release sends no summary.
+            // A leader without a cluster map sends no summary.
             Some(reported) => reported.health.unwrap_or_default(),
             None => HealthSummary::without_placement(),
         }

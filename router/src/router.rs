@@ -80,7 +80,7 @@ pub(crate) struct RouterShared {
     pub(crate) followers: GroupFollowers,
     pub(crate) opened: Opened,
     pub(crate) departures: KnownDepartures,
-    /// Orders this router's updates below format level 13, where leaders have no latches.
+    /// Orders this router's updates until it has a map with data groups.
     pub(crate) latches: LatchTable,
     pub(crate) latch_sequence: AtomicU64,
     pub(crate) large_deletions: Arc<Semaphore>,
@@ -278,8 +278,7 @@ impl Router {
     ///
     /// # Errors
     ///
-    /// Fails if the request times out, or if the leader runs a release that does not support the operation. The
-    /// operation may still take effect, and is safe to retry.
+    /// Fails if the request times out or is invalid. The operation may still take effect, and is safe to retry.
     pub async fn operate(
         &self,
         operation: Operation,

@@ -2,7 +2,7 @@
 //!
 //! A router samples the last granted revision. A sample gets its time when the response arrives, so its revision is at least
 //! as old as the sample. The samples are in memory and use the monotonic clock, so a restart loses them; compaction
-//! therefore also uses the catalog's retention clock, which is coarser and needs format level 14. Compaction does not use the
+//! therefore also uses the catalog's retention clock, which is coarser. Compaction does not use the
 //! recorded times of revisions, because a wall clock that jumps forward would then discard recent history.
 
 use std::sync::MutexGuard;

@@ -10,7 +10,6 @@ use caucus_accounts::{
 };
 use caucus_api::placement::operate::Operation;
 use caucus_node_client::AuthSnapshot;
-use caucus_ring::FormatLevel;
 use caucus_router::{Denial, Error, Outcome, Reason};
 use prost::Message;
 use tokio::time::Instant;
@@ -128,20 +127,13 @@ impl Frontend {
         audited(line, work.await)
     }
 
-    /// Applies changes in one entry of the catalog, with an audit line for each. Below format level 13, they are separate
-    /// entries without `options`, so the caller also evaluates the options on its copy of the accounts.
+    /// Applies changes in one entry of the catalog, with an audit line for each.
     pub async fn change_accounts_atomically(
         &self,
         changes: Vec<Change>,
         options: ChangeOptions,
         deadline: Instant,
     ) -> Result<(), AccountChangeError> {
-        if !self.supports(FormatLevel::Release0_5) {
-            for change in changes {
-                self.change_accounts(change, deadline).await?;
-            }
-            return Ok(());
-        }
         self.require(ClusterPrivilege::Admin, deadline).await?;
         self.check_primary()?;
         let mut atomic = AtomicChanges {
@@ -168,8 +160,6 @@ impl Frontend {
         change: Change,
         deadline: Instant,
     ) -> Result<u64, AccountChangeError> {
-        self.check_format_level([&change])
-            .map_err(|why| AccountChangeError::Other("mixed_versions".to_owned(), why))?;
         let change = ChangeEnvelope {
             change: Some(change),
         };
@@ -189,29 +179,6 @@ impl Frontend {
         // If this refresh fails, the auth_cache catches up in the background.
         self.shared.auth_cache.refresh(deadline).await;
         Ok(operated.change)
-    }
-
-    /// Rejects fields that the format level lacks. A placement leader of an older release would silently drop them.
-    pub(crate) fn check_format_level<'a>(
-        &self,
-        changes: impl IntoIterator<Item = &'a Change>,
-    ) -> Result<(), String> {
-        for change in changes {
-            let (what, level) = if change.stores_sasl_credential() {
-                ("the SASL credential", FormatLevel::Zxids)
-            } else if change.stores_cost_limits() {
-                ("a cost or connection limit", FormatLevel::Release0_5)
-            } else {
-                continue;
-            };
-            if !self.supports(level) {
-                let (name, level) = (change.summary().1, level.number());
-                return Err(format!(
-                    "{what} of `{name}` requires format level {level}; run `caucus cluster upgrade`"
-                ));
-            }
-        }
-        Ok(())
     }
 
     /// Enables authentication.

@@ -5,7 +5,6 @@
 use caucus_accounts::{Alarm, AlarmKind, Change, ClusterPrivilege};
 use caucus_api::shard::{Txn, Write};
 use caucus_api::{LeaseStepKind, TxnOp, WriteAction, ZnodeStepKind};
-use caucus_ring::FormatLevel;
 use caucus_router::{Error, Reason};
 use tokio::time::Instant;
 
@@ -111,12 +110,6 @@ impl Frontend {
         alarm: Alarm,
         deadline: Instant,
     ) -> Result<(), AccountChangeError> {
-        // A placement replica of an older release could not decode the log entry.
-        if !self.supports(FormatLevel::Zxids) {
-            let level = FormatLevel::Zxids.number();
-            let why = format!("alarms need format level {level}: run `caucus cluster upgrade`");
-            return Err(AccountChangeError::Other("mixed_versions".to_owned(), why));
-        }
         self.change_accounts(Change::ActivateAlarm(alarm), deadline)
             .await?;
         let (kind, member) = (alarm.kind().name(), alarm.member);

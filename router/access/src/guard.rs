@@ -181,11 +181,11 @@ impl Frontend {
         &self,
         query: TimesQuery,
         deadline: Instant,
-    ) -> Result<Option<TimeMarks>, Error> {
+    ) -> Result<TimeMarks, Error> {
         let entered = self.enter_step(AuthAction::SignedIn, StepDemand::Scan, deadline);
         let charge = entered.await?;
         let times = self.time_marks(query, deadline).await?;
-        charge.finish(times.as_ref().map_or(0, |it| size_of_val(&it.marks[..])));
+        charge.finish(size_of_val(&times.marks[..]));
         Ok(times)
     }
 
@@ -512,8 +512,8 @@ unrestricted! {
 unrestricted! {
     /// The last revision that the oracle has granted.
     async fn granted(deadline: Instant) -> Result<Revision, Error>;
-    /// The time marks that a query selects, or `None` if the cluster's format level records no times.
-    async fn time_marks(query: TimesQuery, deadline: Instant) -> Result<Option<TimeMarks>, Error>;
+    /// The time marks that a query selects.
+    async fn time_marks(query: TimesQuery, deadline: Instant) -> Result<TimeMarks, Error>;
     /// Rejects a revision that the oracle has not granted.
     async fn check_granted(at: Revision, deadline: Instant) -> Result<(), Error>;
     /// The revision of a serializable read of the spans, and whether nearby replicas can serve it.

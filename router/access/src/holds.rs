@@ -2,7 +2,7 @@
 
 use caucus_accounts::ClusterPrivilege;
 use caucus_api::holds::{BACKUP_HOLD, HistoryHolds, HoldCommand, NewHold};
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::{Completion, Error, Router};
 use tokio::time::Instant;
 
@@ -50,10 +50,8 @@ impl Frontend {
         let line = self.admit_compaction(revision, deadline).await?;
         let router = &self.shared.router;
         let steps = async {
-            if self.supports(FormatLevel::Release0_5) {
-                let restore = HoldCommand::Restore(revision.0);
-                router.change_holds(restore, deadline).await?;
-            }
+            let restore = HoldCommand::Restore(revision.0);
+            router.change_holds(restore, deadline).await?;
             discard_unheld(router, revision, deadline).await
         };
         audited(line, steps.await)

@@ -2,7 +2,6 @@
 
 use aws_lc_rs::digest::{Context, Digest, SHA256};
 use caucus_accounts::ClusterPrivilege;
-use caucus_ring::FormatLevel;
 use caucus_router::IdempotencyKey;
 
 use crate::{AuthAction, Frontend};
@@ -34,14 +33,19 @@ impl Frontend {
         name: &[u8],
         content: &[&[u8]],
     ) -> IdempotencyKey {
-        self.user_key(scope, name, content, || {
-            self.supports(FormatLevel::Release0_5)
-        })
+        let Some(user) = self.user_name() else {
+            return IdempotencyKey::new(scope, name, content);
+        };
+        if self.incarnation_of(user) == Some(0) {
+            // A retry must find the request that the user sent before the upgrade, so the id stays the same.
+            return IdempotencyKey::new(scope, name, content).with_user(user);
+        }
+        IdempotencyKey::new(&[], self.digest_with_user(scope, name).as_ref(), content)
+            .with_prefix_of(name)
     }
 
-    /// Like [`idempotency_key`](Self::idempotency_key), for a request whose content is `legacy` below format level 14. A
-    /// retry matches both fingerprints at every level, because nodes learn of a new level at different times, and a standby
-    /// has its own level.
+    /// Like [`idempotency_key`](Self::idempotency_key), but a retry also matches the fingerprint of the `legacy` content,
+    /// which earlier releases stored.
     pub fn idempotency_key_with_legacy(
         &self,
         scope: &[&[u8]],
@@ -49,34 +53,14 @@ impl Frontend {
         content: &[&[u8]],
         legacy: &[&[u8]],
     ) -> IdempotencyKey {
-        let current = self.user_key(scope, name, content, || true).fingerprint();
-        let key = self.idempotency_key(scope, name, legacy);
-        key.with_fingerprint(current, self.supports(FormatLevel::Release0_6))
-    }
-
-    fn user_key(
-        &self,
-        scope: &[&[u8]],
-        name: &[u8],
-        content: &[&[u8]],
-        stores_user: impl FnOnce() -> bool,
-    ) -> IdempotencyKey {
-        let Some(user) = self.user_name() else {
-            return IdempotencyKey::new(scope, name, content);
-        };
-        if self.incarnation_of(user) == Some(0) {
-            // A retry must find the request that the user sent before the upgrade, so the id stays the same.
-            return IdempotencyKey::new(scope, name, content).with_user(user, stores_user());
-        }
-        IdempotencyKey::new(&[], self.digest_with_user(scope, name).as_ref(), content)
-            .with_prefix_of(name)
+        let current = self.idempotency_key(scope, name, content).fingerprint();
+        self.idempotency_key(scope, name, legacy)
+            .with_fingerprint(current)
     }
 
     /// Returns `ZnodeStep::importer` for the principal's restores, which is 0 if ACLs do not apply to them.
     pub fn znode_importer(&self) -> u64 {
-        if !self.supports(FormatLevel::Release0_5)
-            || self.may(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin))
-        {
+        if self.may(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin)) {
             return 0;
         }
         let mut first = [0; 8];

@@ -24,7 +24,7 @@ use caucus_api::registry::{is_index_key, options_key};
 use caucus_api::shard::{Put, Txn, Write};
 use caucus_api::txn::for_each_operation;
 use caucus_api::{LeaseStepKind, TxnOp, WriteAction};
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::{
     Completion, Denial, Error, Granted, IdempotencyKey, LeaseError, LeaseStatus, Outcome, Reason,
     Revoked,
@@ -110,7 +110,7 @@ fn set_owner(txn: &mut Txn, frontend: &Frontend) {
     for_each_operation(txn, &mut |operation| {
         if let TxnOp::Lease(step) = operation
             && step.kind() == LeaseStepKind::Grant
-            && let Some(owner) = frontend.new_owner()
+            && let Some(owner) = frontend.qualified_user()
         {
             step.owner = owner;
         }
@@ -135,7 +135,7 @@ impl Frontend {
         let mut line = self.admit_change(draft, deadline).await?;
         let this = self.clone();
         let granting = async move {
-            let (router, owner) = (&this.shared.router, this.new_owner());
+            let (router, owner) = (&this.shared.router, this.qualified_user());
             let granted = router
                 .grant_to(owner.as_deref(), id, ttl_s, name, deadline)
                 .await;
@@ -363,9 +363,7 @@ impl Frontend {
             Some(WriteAction::Put(put)) if put.lease != 0 && !self.may_use_all_leases() => {
                 let uses = vec![(put.lease, Use::Attach(vec![write.key.clone()]))];
                 let checked = self.allow_uses(uses, deadline).await?;
-                if self.supports(FormatLevel::Release0_5) {
-                    checked.bind_put(put);
-                }
+                checked.bind_put(put);
                 Ok(())
             }
             Some(WriteAction::Txn(txn)) => Box::pin(self.allow_leases_of_txn(txn, deadline)).await,
@@ -390,9 +388,7 @@ impl Frontend {
         let uses = uses.into_list();
         if !uses.is_empty() {
             let checked = self.allow_uses(uses, deadline).await?;
-            if self.supports(FormatLevel::Release0_5) {
-                checked.bind_txn(txn);
-            }
+            checked.bind_txn(txn);
         }
         Ok(())
     }
@@ -517,16 +513,6 @@ impl Frontend {
     fn owner_of<'a>(&self, lease: &'a LeaseStatus) -> Option<&'a str> {
         let (owner, recorded) = (lease.owner.as_deref()?, lease.owner_incarnation);
         (recorded.is_none() || recorded == self.incarnation_of(owner)).then_some(owner)
-    }
-
-    /// The owner to record in a grant. Below the required format level, replicas of older releases would drop it.
-    fn new_owner(&self) -> Option<String> {
-        if self.supports(FormatLevel::Release0_5) {
-            return self.qualified_user();
-        }
-        self.user_name()
-            .filter(|_| self.records_privileges())
-            .map(str::to_owned)
     }
 }
 

@@ -150,16 +150,6 @@ impl Frontend {
         matches!(self.principal(), Principal::System | Principal::Restore(_))
     }
 
-    /// Whether the cluster has reached a format level. A node without a cluster map assumes that it has not.
-    pub fn supports(&self, level: caucus_ring::FormatLevel) -> bool {
-        self.map().is_some_and(|map| map.pending().supports(level))
-    }
-
-    /// Whether the cluster's format level records lease owners and the compaction privilege.
-    pub fn records_privileges(&self) -> bool {
-        self.supports(caucus_ring::FormatLevel::Privileges)
-    }
-
     /// Logs why a client was rejected, at a limited rate. Failed authentication and missing permissions have separate
     /// budgets.
     fn log_denial(&self, user: Option<&str>, denial: &Denial) {

@@ -16,8 +16,7 @@ impl AuditResult for RecoveryError {
     fn audit_result(&self) -> &'static str {
         match self {
             RecoveryError::Interrupted(_) => "unknown",
-            RecoveryError::FormatLevel(_)
-            | RecoveryError::UnknownGroup(_)
+            RecoveryError::UnknownGroup(_)
             | RecoveryError::Refused(_)
             | RecoveryError::Unsettled(_)
             | RecoveryError::OtherNodes(_) => "failed",

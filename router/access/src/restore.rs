@@ -25,12 +25,11 @@ use caucus_accounts::{
     Access, AccountRefusal, Accounts, Change, ChangeOptions, ClusterPrivilege, ROOT,
 };
 use caucus_api::backup::{ClusterMetadata, Lease};
-use caucus_api::forks::REVISIONS_SKIPPED;
 use caucus_api::placement::SetRoute;
 use caucus_api::placement::operate::Operation;
 use caucus_api::range::{RESPONSES, prefix_end};
 use caucus_api::znode;
-use caucus_ring::{ClusterMap, FormatLevel, Revision, RuleEntry, Rules, wire};
+use caucus_ring::{ClusterMap, Revision, RuleEntry, Rules, wire};
 use caucus_router::{Completion, Error, LeaseError, Listing, Outcome};
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
@@ -89,22 +88,15 @@ fn unavailable(why: String) -> Error {
     crate::unavailable(why, Outcome::Unknown)
 }
 
-/// Returns the sequence offset after a restore. A request for 0 leaves no gap.
-fn restored_offset(saved: u64, requested: u64) -> u64 {
-    match (1..saved).contains(&requested) {
-        // The CLI of an earlier release considers only the revisions. The remainder separates its restores.
-        true => saved.saturating_add(2 * REVISIONS_SKIPPED + requested % REVISIONS_SKIPPED),
-        false => saved.max(requested),
-    }
-}
-
 /// Groups changes into entries of the catalog.
-fn entries_of(changes: Vec<Change>, changes_max: usize) -> Vec<Vec<Change>> {
+fn entries_of(changes: Vec<Change>) -> Vec<Vec<Change>> {
     let (mut entries, mut bytes) = (Vec::<Vec<Change>>::new(), 0);
     for change in changes {
         bytes += change.encoded_len();
         match entries.last_mut() {
-            Some(last) if last.len() < changes_max && bytes <= ENTRY_BYTES_MAX => last.push(change),
+            Some(last) if last.len() < ENTRY_CHANGES_MAX && bytes <= ENTRY_BYTES_MAX => {
+                last.push(change)
+            }
             Some(_) | None => {
                 bytes = change.encoded_len();
                 entries.push(vec![change]);
@@ -120,7 +112,6 @@ impl MetadataPlan {
         metadata: ClusterMetadata,
         accounts: &Accounts,
         rules: &Rules,
-        has_legacy_capacity: bool,
     ) -> Result<MetadataPlan, AccountChangeError> {
         let mut plan = MetadataPlan::default();
         plan.add_rules(metadata.rules, rules)?;
@@ -156,9 +147,6 @@ impl MetadataPlan {
         for change in plan.definitions.iter().chain(&plan.users).chain(&enable) {
             let refused =
                 |why: AccountRefusal| invalid(format!("cannot restore {change:?}: {why}"));
-            if has_legacy_capacity {
-                copy.check_legacy_capacity(change).map_err(refused)?;
-            }
             copy.apply(change.clone()).map_err(refused)?;
         }
         Ok(plan)
@@ -223,11 +211,6 @@ impl Frontend {
         }
     }
 
-    /// Whether every node supports the metadata and the create revisions of a full restore.
-    pub fn supports_full_restore(&self) -> bool {
-        self.supports(FormatLevel::Recovery)
-    }
-
     /// Requires the `admin` privilege, read and write permission on all keys, and a cluster that follows no store.
     pub async fn allow_full_restore(&self, deadline: Instant) -> Result<(), Error> {
         self.require(ClusterPrivilege::Admin, deadline).await?;
@@ -286,13 +269,9 @@ impl Frontend {
     ) -> Result<RestoredMetadata, AccountChangeError> {
         self.allow_full_restore(deadline).await?;
         let (known, map) = (self.newest_accounts(deadline).await?, self.known_map()?);
-        let sequence_offset = restored_offset(metadata.sequence_offset, sequence_offset);
+        let sequence_offset = metadata.sequence_offset.max(sequence_offset);
         let saved_splits = metadata.splits.take();
-        let is_legacy = !self.supports(FormatLevel::Release0_5);
-        let mut plan = MetadataPlan::new(metadata, known.accounts(), map.rules(), is_legacy)?;
-        // The CLI would take `mixed_versions` to mean that no metadata can be restored, and continue without it.
-        self.check_format_level(plan.users.iter().chain(&plan.definitions))
-            .map_err(invalid)?;
+        let mut plan = MetadataPlan::new(metadata, known.accounts(), map.rules())?;
         let splits = SplitPlan::new(saved_splits, &map, &mut plan.result);
         if dry_run {
             return Ok(plan.result);
@@ -329,12 +308,8 @@ impl Frontend {
         // The rules determine which prefixes are directories.
         self.restore_splits(splits, &mut plan.result, deadline)
             .await?;
-        let entry_changes = match self.supports(FormatLevel::Release0_5) {
-            true => ENTRY_CHANGES_MAX,
-            false => 1,
-        };
         for changes in [take(&mut plan.definitions), take(&mut plan.users)] {
-            let changes = futures::stream::iter(entries_of(changes, entry_changes));
+            let changes = futures::stream::iter(entries_of(changes));
             let changes = changes.map(|entry| self.add_absent(entry, deadline));
             let changes = changes.buffer_unordered(CHANGES_IN_FLIGHT_MAX);
             changes.try_collect::<()>().await?;
@@ -417,7 +392,7 @@ impl Frontend {
 
 #[cfg(test)]
 mod tests {
-    use caucus_accounts::{Quota, UserSpec};
+    use caucus_accounts::UserSpec;
 
     use super::*;
 
@@ -440,40 +415,14 @@ mod tests {
             users,
             ..ClusterMetadata::default()
         };
-        MetadataPlan::new(metadata, &accounts, &Rules::default(), false)
-    }
-
-    #[test]
-    fn too_many_quotas_for_the_format_level_are_rejected_in_advance() {
-        for (count, is_legacy, fits) in [(100, true, true), (101, true, false), (101, false, true)]
-        {
-            let quotas = (0..count).map(|number| Quota {
-                prefix: format!("/{number}/").into(),
-                keys: 1,
-                bytes: 0,
-            });
-            let metadata = ClusterMetadata {
-                quotas: quotas.collect(),
-                ..ClusterMetadata::default()
-            };
-            let plan =
-                MetadataPlan::new(metadata, &Accounts::default(), &Rules::default(), is_legacy);
-            assert_eq!(plan.is_ok(), fits);
-        }
-    }
-
-    #[test]
-    fn a_request_below_the_saved_offset_still_advances_sequences() {
-        assert_eq!([0, 9, 10].map(|it| restored_offset(9, it)), [9, 9, 10]);
-        assert!(restored_offset(9, 7) > 9 + REVISIONS_SKIPPED);
-        assert!(restored_offset(9, 8) > restored_offset(9, 7));
+        MetadataPlan::new(metadata, &accounts, &Rules::default())
     }
 
     #[test]
     fn small_changes_share_entries() {
         let mut changes = vec![Change::SetUser(user("ann", "", &[])); 152];
         changes[150] = Change::SetUser(user("bob", &"x".repeat(ENTRY_BYTES_MAX), &[]));
-        let entries = entries_of(changes, ENTRY_CHANGES_MAX);
+        let entries = entries_of(changes);
         assert_eq!(
             Vec::from_iter(entries.iter().map(Vec::len)),
             [100, 50, 1, 1]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::range::prefix_end;
 use caucus_ring::{
-    ClusterMap, FormatLevel, Revision, Rules, SPLIT_KEY_BYTES_MAX, SPLIT_RANGES_MAX, check_split,
+    ClusterMap, Revision, Rules, SPLIT_KEY_BYTES_MAX, SPLIT_RANGES_MAX, check_split,
 };
 use caucus_router::{Error, Listing, ReadAhead, Reason};
 use tokio::time::Instant;
@@ -16,9 +16,6 @@ use crate::Frontend;
 /// The reason that a directory has no split points.
 #[derive(Debug, thiserror::Error)]
 pub enum SplitPointsError {
-    /// The cluster's format level has no splits.
-    #[error("a split requires format level 9; see `caucus cluster upgrade`")]
-    Unsupported,
     /// The prefix is not a directory that can be split.
     #[error("{0}")]
     InvalidDirectory(String),
@@ -85,9 +82,6 @@ fn has_starting_owner(map: &ClusterMap) -> bool {
 
 /// Checks that the directory can be split, and returns the number of ranges that it should get.
 fn range_count(map: &ClusterMap, prefix: &[u8]) -> Result<u64, SplitPointsError> {
-    if !map.pending().supports(FormatLevel::Splits) {
-        return Err(SplitPointsError::Unsupported);
-    }
     check_split(map.rules(), prefix, &[])
         .map_err(|error| SplitPointsError::InvalidDirectory(error.to_string()))?;
     let emptying = &map.pending().emptying;

@@ -92,8 +92,8 @@ impl Frontend {
             let (code, detail) = (reserved.refusal, reserved.detail);
             return Err(StopError::Refused { code, detail });
         }
-        // This node's map can lack the reservation of an overlapping call, and a leader of release 0.5.0 reports no renewals.
-        let is_renewal = reserved.change == 0 || current.is_some();
+        // This node's map can lack the reservation of an overlapping call, so only the leader can identify a renewal.
+        let is_renewal = reserved.change == 0;
         let reasons = self.reasons_not_to_stop(node).await?;
         if reasons.is_empty() && longest != seconds {
             // The reservation may have ended during the check. After any other failure, it lasts longer than requested.

@@ -26,7 +26,7 @@ pub enum MissingReason {
     Unreachable,
     /// The node did not respond in time.
     Timeout,
-    /// The node runs an older release, or the format level is too low.
+    /// The node's response cannot be decoded.
     Unsupported,
     /// The node is starting, stopping or overloaded.
     Busy,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use caucus_api::placement::KeyLoad;
-use caucus_ring::{FormatLevel, NodeId};
+use caucus_ring::NodeId;
 use futures::future::join_all;
 use prost::Message;
 
@@ -109,26 +109,15 @@ impl Activity {
         only: Option<&str>,
         limit: usize,
     ) -> (Vec<UserLoad>, Vec<(NodeId, MissingReason)>) {
-        let is_supported = self
-            .sources
-            .map()
-            .is_some_and(|map| map.pending().supports(FormatLevel::Release0_5));
-        let (queried, skipped): (Vec<NodeId>, Vec<NodeId>) = nodes
-            .iter()
-            .copied()
-            .partition(|node| is_supported || *node == self.settings.node);
         let request = |_| ActivityRequest {
             users: Some(UserSelection {
                 only: only.map(str::to_owned),
             }),
             ..ActivityRequest::default()
         };
-        let mut collected = self
-            .collect(&queried, request, |response| response.users)
+        let collected = self
+            .collect(nodes, request, |response| response.users)
             .await;
-        for node in skipped {
-            collected.missing.push((node, MissingReason::Unsupported));
-        }
         let loads = collected.nodes.into_iter().flat_map(|(_, loads)| loads);
         (busiest(loads, limit), collected.missing)
     }

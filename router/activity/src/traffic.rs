@@ -125,9 +125,8 @@ pub struct TrafficInterval {
     /// The columns of all protocols, without trailing zeros.
     #[prost(uint64, repeated, tag = "2")]
     counts: Vec<u64>,
-    /// Older releases send neither this field nor the next.
-    #[prost(uint64, optional, tag = "3")]
-    cpu_ms: Option<u64>,
+    #[prost(uint64, required, tag = "3")]
+    cpu_ms: u64,
     /// The resident memory at the end of the interval.
     #[prost(uint64, optional, tag = "4")]
     pub memory_bytes: Option<u64>,
@@ -141,8 +140,8 @@ impl TrafficInterval {
 
     /// The mean number of cores that the process used.
     pub fn cpu_cores(&self) -> Option<f64> {
-        let cpu_ms = self.cpu_ms.filter(|_| self.has_data())?;
-        Some(cpu_ms as f64 / self.duration_ms as f64)
+        self.has_data()
+            .then(|| self.cpu_ms as f64 / self.duration_ms as f64)
     }
 }
 
@@ -179,7 +178,7 @@ impl CounterSample {
         TrafficInterval {
             duration_ms: self.uptime_ms.saturating_sub(earlier.uptime_ms),
             counts,
-            cpu_ms: Some(self.usage.cpu_ms.saturating_sub(earlier.usage.cpu_ms)),
+            cpu_ms: self.usage.cpu_ms.saturating_sub(earlier.usage.cpu_ms),
             memory_bytes: self.usage.memory_bytes,
         }
     }

@@ -21,7 +21,6 @@ pub(crate) struct ActivityRequest {
     pub(crate) slow_requests: u32,
     #[prost(message, optional, tag = "4")]
     pub(crate) events_after: Option<EventCursor>,
-    /// Requires format level 13.
     #[prost(message, optional, tag = "5")]
     pub(crate) users: Option<UserSelection>,
 }

@@ -13,7 +13,6 @@ use caucus_etcd_wire::etcdserverpb::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
-use caucus_ring::FormatLevel;
 use caucus_router::PlacementError;
 use http::Uri;
 use tokio::time::{Instant, sleep};
@@ -67,11 +66,7 @@ impl Cluster for EtcdServices {
         let deadline = self.deadline(request.metadata());
         let id = request.get_ref().id;
         let node = self.member(id)?.id as u32;
-        let drain = match self.frontend.supports(FormatLevel::Release0_5) {
-            true => Change::DrainAndRemove,
-            false => Change::Drain,
-        };
-        self.remove(node, drain, deadline).await?;
+        self.remove(node, deadline).await?;
         // This node's map may not reflect the removal yet.
         let members = self.members().into_iter().filter(|member| member.id != id);
         Ok(Response::new(MemberRemoveResponse {
@@ -135,7 +130,7 @@ impl EtcdServices {
 
     /// Drains and removes a node. Unlike an etcd member, a node has replicas that must move first. If the deadline
     /// expires before then, the client gets a retryable error.
-    async fn remove(&self, node: u32, drain: Change, deadline: Instant) -> Result<(), Status> {
+    async fn remove(&self, node: u32, deadline: Instant) -> Result<(), Status> {
         let mut is_draining = false;
         loop {
             let removed = self.change_node(node, Change::Remove, deadline).await?;
@@ -145,7 +140,9 @@ impl EtcdServices {
                 _ => return Err(refused_change(&removed)),
             }
             if !is_draining {
-                let drained = self.change_node(node, drain, deadline).await?;
+                let drained = self
+                    .change_node(node, Change::DrainAndRemove, deadline)
+                    .await?;
                 if !drained.refusal.is_empty() {
                     return Err(refused_change(&drained));
                 }
@@ -184,8 +181,7 @@ impl EtcdServices {
         allowed.map_err(refused)?;
         let operated = self.frontend.operate(operation, deadline).await;
         operated.map_err(|error| match error {
-            // The placement leader runs an older release.
-            PlacementError::Invalid(_) => Refusal::NotCapable.into(),
+            PlacementError::Invalid(why) => Status::internal(format!("caucus: {why}")),
             PlacementError::NotSent(why) => Status::unavailable(format!("caucus: {why}")),
             _ => Refusal::Timeout.into(),
         })
@@ -215,7 +211,6 @@ impl EtcdServices {
 fn refused_change(operated: &OperationResult) -> Status {
     match &*operated.refusal {
         "too_few_nodes" => Refusal::MemberNotEnoughStarted.into(),
-        "mixed_versions" => Refusal::NotCapable.into(),
         "node_not_found" => Refusal::MemberNotFound.into(),
         _ => Status::failed_precondition(format!("caucus: {}", operated.detail)),
     }

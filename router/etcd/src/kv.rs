@@ -16,7 +16,7 @@ use caucus_etcd_wire::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::Written;
 use prost::Message;
 use tokio::time::Instant;
@@ -245,12 +245,7 @@ impl EtcdServices {
         }
         self.learn_term(call_deadlines.next()).await?;
         let mut txn = tree::txn(&request);
-        if self.frontend.supports(FormatLevel::HoldsAndFollowing) {
-            tree::order_events(&mut txn, &mut 0);
-        }
-        if self.frontend.supports(FormatLevel::Release0_5) {
-            tree::use_signed_leases(&mut txn);
-        }
+        tree::order_events(&mut txn, &mut 0);
         let may_confirm = reads_only(&txn) && reads_latest(&txn);
         let transacted = self
             .frontend

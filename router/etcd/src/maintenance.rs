@@ -14,7 +14,7 @@ use caucus_etcd_wire::etcdserverpb::{
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
     StatusResponse,
 };
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::Listing;
 use tokio::time::Instant;
 use tonic::codegen::BoxStream;
@@ -240,9 +240,8 @@ impl EtcdServices {
         let page = page.map_err(refused)?;
         // A broken pin moves the listing to a later revision.
         moment.current = all.pin.map_or(moment.current, |pin| pin.revision());
-        // Below level 10, a node of an older release may return 0, and all nodes must return the same hash.
         let hash = match page.hash {
-            0 if self.frontend.supports(FormatLevel::Zxids) => EMPTY_HASH,
+            0 => EMPTY_HASH,
             hash => (hash ^ (hash >> 32)) as u32,
         };
         Ok((moment, hash, page.compacted))

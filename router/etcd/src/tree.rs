@@ -111,28 +111,14 @@ fn operand(target: CompareTarget, compare: &etcd::Compare) -> Target {
             Target::CreateRevision(*it)
         }
         (CompareTarget::Mod, Some(TargetUnion::ModRevision(it))) => Target::ModRevision(*it),
-        (CompareTarget::Lease, Some(TargetUnion::Lease(it))) => Target::Lease(*it),
+        (CompareTarget::Lease, Some(TargetUnion::Lease(it))) => Target::SignedLease(*it),
         (CompareTarget::Value, Some(TargetUnion::Value(it))) => Target::Value(it.clone()),
         // A missing operand, or an operand for a different target, counts as 0.
         (CompareTarget::Version, _) => Target::Version(0),
         (CompareTarget::Create, _) => Target::CreateRevision(0),
         (CompareTarget::Mod, _) => Target::ModRevision(0),
-        (CompareTarget::Lease, _) => Target::Lease(0),
+        (CompareTarget::Lease, _) => Target::SignedLease(0),
         (CompareTarget::Value, _) => Target::Value(Bytes::new()),
-    }
-}
-
-/// Makes the comparisons of a transaction distinguish negative lease IDs. Requires format level 13.
-pub(super) fn use_signed_leases(txn: &mut Txn) {
-    for compare in &mut txn.compares {
-        if let Some(Target::Lease(lease)) = compare.target {
-            compare.target = Some(Target::SignedLease(lease));
-        }
-    }
-    for step in txn.then.iter_mut().chain(&mut txn.otherwise) {
-        if let Some(TxnOp::Txn(inner)) = &mut step.operation {
-            use_signed_leases(inner);
-        }
     }
 }
 
@@ -208,27 +194,13 @@ mod tests {
     }
 
     #[test]
-    fn nested_lease_comparisons_become_signed_only_on_request() {
-        let nested = |target| {
-            let compares = vec![Compare {
-                target: Some(target),
-                ..Compare::default()
-            }];
-            let operation = Some(TxnOp::Txn(Txn {
-                compares,
-                ..Txn::default()
-            }));
-            Txn {
-                otherwise: vec![Operation {
-                    operation,
-                    event_order: 0,
-                }],
-                ..Txn::default()
-            }
+    fn lease_comparisons_are_signed() {
+        let mut comparison = etcd::Compare {
+            target: CompareTarget::Lease.into(),
+            ..etcd::Compare::default()
         };
-        let mut converted = nested(operand(CompareTarget::Lease, &etcd::Compare::default()));
-        assert_eq!(converted, nested(Target::Lease(0)));
-        use_signed_leases(&mut converted);
-        assert_eq!(converted, nested(Target::SignedLease(0)));
+        assert_eq!(compare(&comparison).target, Some(Target::SignedLease(0)));
+        comparison.target_union = Some(TargetUnion::Lease(-1));
+        assert_eq!(compare(&comparison).target, Some(Target::SignedLease(-1)));
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use caucus_api::shard::{ReadMode, Reply, Request, SessionProgress, Write};
 use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody};
 use caucus_node_client::Maps;
-use caucus_ring::{ClusterMap, FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_sync::Mutex;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -75,9 +75,8 @@ fn start(script: LatencyScript) -> (Router, Arc<ScriptedReplica>) {
         started: Instant::now(),
         received: Mutex::default(),
     });
-    let (maps, mut content) = (Maps::default(), map().content().clone());
-    content.pending.level = FormatLevel::Zxids.number();
-    maps.publish(Arc::new(ClusterMap::new(content).unwrap()));
+    let maps = Maps::default();
+    maps.publish(map());
     (local_router(replica.clone(), maps), replica)
 }
 

@@ -64,7 +64,7 @@ impl Router {
             let done = self.remove_history(Revision(due.removed), deadline).await;
             done.or_else(Error::unless_compacted)?;
         }
-        if lacks_floor && self.supports_holds() {
+        if lacks_floor {
             let done = self.raise_floor(Revision(due.floor), false, deadline).await;
             done.or_else(Error::unless_compacted)?;
         }

@@ -1,10 +1,9 @@
-//! Advances the catalog's retention clock on the placement leader, from format level 14 (protocols.md §20).
+//! Advances the catalog's retention clock on the placement leader (protocols.md §20).
 
 use std::time::Duration;
 
 use caucus_api::holds::{HistoryHolds, HoldCommand, RetentionTick};
 use caucus_metrics::BackgroundTask;
-use caucus_ring::FormatLevel;
 use tokio::time::{Instant, sleep};
 
 use super::{COLLECT_INTERVAL, LIMIT};
@@ -60,7 +59,7 @@ impl Router {
         let mut leadership = None;
         loop {
             sleep(COLLECT_INTERVAL).await;
-            let Some(state) = as_leader().filter(|_| self.supports_retention_clock()) else {
+            let Some(state) = as_leader() else {
                 leadership = None;
                 continue;
             };
@@ -74,11 +73,6 @@ impl Router {
                 BackgroundTask::Compaction.retries(error);
             }
         }
-    }
-
-    fn supports_retention_clock(&self) -> bool {
-        let map = self.map();
-        map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_6))
     }
 
     async fn log_tick(

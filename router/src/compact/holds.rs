@@ -2,7 +2,7 @@
 
 use caucus_api::holds::{HistoryHolds, HoldCommand, HoldRequest, SkippedRevisions};
 use caucus_api::placement::operate::Operation;
-use caucus_ring::{Epoch, FormatLevel, Revision};
+use caucus_ring::{Epoch, Revision};
 use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::Instant;
@@ -11,19 +11,10 @@ use crate::router::unexpected_reply;
 use crate::{Error, Outcome, Reason, Router};
 
 impl Router {
-    /// Whether the cluster's format level has holds, according to this router's map.
-    pub fn supports_holds(&self) -> bool {
-        let map = self.map();
-        map.is_some_and(|map| map.pending().supports(FormatLevel::HoldsAndFollowing))
-    }
-
-    /// Returns the current holds. They are disabled below format level 12.
+    /// Returns the current holds.
     pub async fn holds(&self, deadline: Instant) -> Result<HistoryHolds, Error> {
         self.serving_table(deadline).await?;
-        match self.supports_holds() {
-            true => Ok(self.call_holds(None, deadline).await?.0),
-            false => Ok(HistoryHolds::default()),
-        }
+        Ok(self.call_holds(None, deadline).await?.0)
     }
 
     /// Executes a command, and returns the resulting holds. A new hold fails with [`Reason::Compacted`] if its history is
@@ -49,19 +40,14 @@ impl Router {
         self.record_skip(skipped, deadline).await
     }
 
-    /// Records a skip before it happens, so that the collector never counts its revisions. Below format level 13, the call
-    /// does nothing.
+    /// Records a skip before it happens, so that the collector never counts its revisions.
     pub async fn record_skip(
         &self,
         skipped: SkippedRevisions,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let map = self.map();
-        if map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5)) {
-            self.call_holds(Some(HoldCommand::Skip(skipped)), deadline)
-                .await?;
-        }
-        Ok(())
+        let skip = Some(HoldCommand::Skip(skipped));
+        self.call_holds(skip, deadline).await.map(drop)
     }
 
     /// Sends a command or a query. Also returns the catalog's epoch.

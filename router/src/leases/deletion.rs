@@ -19,7 +19,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Revoked {
     pub(super) id: u64,
-    /// The revisions that can have deleted the keys. The range starts at 0 if the group runs an earlier release.
+    /// The revisions that can have deleted the keys.
     pub(super) revisions: RangeInclusive<u64>,
 }
 
@@ -27,7 +27,7 @@ impl Router {
     /// Returns the revision at which a revoked lease has lost its last key, or a later one if the history is unavailable.
     pub async fn deletion_revision(&self, revoked: Revoked, deadline: Instant) -> Revision {
         let (id, (first, last)) = (revoked.id, revoked.revisions.into_inner());
-        if first == 0 || first == last {
+        if first == last {
             return Revision(last);
         }
         // The other half of the remaining time is for the response.

@@ -31,24 +31,18 @@ struct LeaseCoverage {
 }
 
 impl LeaseCoverage {
-    /// Adds a group's response. Below format level 13, the response covers the vnodes that the map has `assigned`.
-    fn add(
-        &mut self,
-        ring: &Ring,
-        (group, assigned): (GroupId, &VnodeSet),
-        listed: Leases,
-    ) -> Result<(), Error> {
-        let homes = listed.homes.as_deref().map(VnodeSet::from_packed);
-        let homes = homes
-            .transpose()
-            .map_err(|_| unexpected_reply(Outcome::Read))?;
+    /// Adds a group's response, which covers only the vnodes that the group has served throughout.
+    fn add(&mut self, ring: &Ring, group: GroupId, listed: Leases) -> Result<(), Error> {
+        let packed = listed.homes.as_deref();
+        let homes = packed.and_then(|packed| VnodeSet::from_packed(packed).ok());
+        let homes = homes.ok_or_else(|| unexpected_reply(Outcome::Read))?;
         for lease in listed.leases {
             let vnode = ring.lease_vnode(lease.id);
-            if homes.as_ref().is_none_or(|homes| homes.contains(vnode)) {
+            if homes.contains(vnode) {
                 self.found.insert(lease.id, with_home(lease, group));
             }
         }
-        self.missing = self.missing.difference(homes.as_ref().unwrap_or(assigned));
+        self.missing = self.missing.difference(&homes);
         Ok(())
     }
 }
@@ -57,7 +51,7 @@ impl Router {
     /// Returns all leases, sorted by id.
     pub async fn leases(&self, deadline: Instant) -> Result<Vec<LeaseStatus>, LeaseError> {
         let mark = self.shared.departures.mark();
-        let mut table = self.serving_table(deadline).await?;
+        let table = self.serving_table(deadline).await?;
         let mut groups = Vec::from_iter(table.groups_in_use().map(|group| group.id()));
         let vnodes = table.map().ring().vnodes();
         let mut coverage = LeaseCoverage {
@@ -75,8 +69,7 @@ impl Router {
                 let ReplyBody::Leases(listed) = body else {
                     return Err(unexpected_reply(Outcome::Read).into());
                 };
-                let assigned = table.map().owned_by(group).homes();
-                coverage.add(table.map().ring(), (group, &assigned), listed)?;
+                coverage.add(table.map().ring(), group, listed)?;
             }
             let next = coverage.missing.iter().next();
             let Some(vnode) = next else {
@@ -88,7 +81,6 @@ impl Router {
             let show = Call::Show(LeaseIds { ids: vec![id] });
             let (home, _) = self.call_home(id, show, deadline).await?;
             groups = vec![home];
-            table = self.serving_table(deadline).await?;
         }
     }
 
@@ -218,24 +210,25 @@ mod tests {
             missing: all.clone(),
             found: BTreeMap::new(),
         };
-        // The stale map assigns all vnodes to the source group, which still has a copy of the revoked lease 1.
-        let mut add = |group: u32, id: u64, homes: Option<&VnodeSet>| {
+        // The source group still has a copy of the revoked lease 1.
+        let mut add = |group: u32, id: u64, homes: &VnodeSet| {
             let listed = Leases {
                 leases: vec![LeaseNow {
                     id,
                     ..LeaseNow::default()
                 }],
-                homes: homes.map(|homes| homes.to_packed().into()),
+                homes: Some(homes.to_packed().into()),
             };
-            coverage.add(&ring, (GroupId(group), &all), listed).unwrap();
+            coverage.add(&ring, GroupId(group), listed).unwrap();
             (
                 coverage.missing.len(),
                 Vec::from_iter(coverage.found.keys().copied()),
             )
         };
-        assert_eq!(add(1, 1, Some(&all.difference(&moving))), (1, vec![]));
-        assert_eq!(add(2, 4097, Some(&moving)), (0, vec![4097]));
-        assert_eq!(add(3, 2, None), (0, vec![2, 4097]));
+        assert_eq!(add(1, 1, &all.difference(&moving)), (1, vec![]));
+        assert_eq!(add(2, 4097, &moving), (0, vec![4097]));
         assert_eq!(coverage.found[&4097].groups, [2]);
+        let without_homes = coverage.add(&ring, GroupId(3), Leases::default());
+        assert!(without_homes.is_err());
     }
 }

@@ -56,11 +56,6 @@ pub struct RecoveredGroup {
 /// The reason why a recovery is not done.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryError {
-    /// The cluster's format level is too low.
-    #[error(
-        "the cluster is at format level {0}, and a group recovery needs level 8; use `caucus recover`"
-    )]
-    FormatLevel(u32),
     /// A named group does not exist.
     #[error("there is no group `{0}`")]
     UnknownGroup(u32),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use caucus_api::recovery::{GroupMember, ReplicaSurvey};
-use caucus_ring::{FormatLevel, Group, GroupId};
+use caucus_ring::{Group, GroupId};
 
 use super::survey::ClusterSurvey;
 use super::{
@@ -26,9 +26,6 @@ pub(super) fn plan<'a>(
     named: &BTreeSet<u32>,
 ) -> Result<RecoveryPlan<'a>, RecoveryError> {
     let map = &survey.map;
-    if !map.pending().supports(FormatLevel::Recovery) {
-        return Err(RecoveryError::FormatLevel(map.pending().level));
-    }
     if let Some(unknown) = named.iter().find(|id| map.group(GroupId(**id)).is_none()) {
         return Err(RecoveryError::UnknownGroup(*unknown));
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use caucus_api::recovery::{DoubtfulReplica, GroupMember, ReplicaSurvey};
-use caucus_ring::{FormatLevel, GroupId};
+use caucus_ring::GroupId;
 
 use super::survey::ClusterSurvey;
 
@@ -28,9 +28,6 @@ impl ClusterSurvey {
 
     /// Returns the other replicas of a survivor's group, except those of which it provably has every committed entry.
     pub(super) fn set_aside_for(&self, survivor: &ReplicaSurvey) -> Vec<SetAsideReplica> {
-        if !self.map.pending().supports(FormatLevel::Release0_5) {
-            return Vec::new();
-        }
         let group = survivor.member.group;
         let is_disputed = self.doubtful(group).any(|it| it.is_disputed);
         let running = self.replicas(GroupId(group)).filter_map(|it| {

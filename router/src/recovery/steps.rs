@@ -8,7 +8,7 @@ use caucus_api::recovery::{
     CatalogRecovery, ForcedReplica, LostNodes, NodeStorage, RecoveryRequest, RecoveryResponse,
     RecoveryStep, ReplicaSurvey,
 };
-use caucus_ring::{FormatLevel, GroupId, NodeId};
+use caucus_ring::{GroupId, NodeId};
 use futures::future::BoxFuture;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
@@ -196,10 +196,6 @@ impl Router {
     pub async fn discard_set_aside(&self, node: u32, deadline: Instant) -> Result<(), String> {
         let map = self.map().ok_or("this node has no cluster map yet")?;
         let known = map.node(NodeId(node)).ok_or("the node is not a member")?;
-        if !map.pending().supports(FormatLevel::Release0_5) {
-            // No data is set aside below that level.
-            return Ok(());
-        }
         let request = RecoveryRequest {
             node,
             step: Some(RecoveryStep::DiscardSetAside(())),

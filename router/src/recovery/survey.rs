@@ -7,7 +7,7 @@ use caucus_api::recovery::{
     DataSurvey, ForkKind, Lineage, NodeSurvey, RecoveryRequest, RecoveryStep, ReplicaSurvey,
 };
 use caucus_planted as planted;
-use caucus_ring::{ClusterMap, FormatLevel, GroupId};
+use caucus_ring::{ClusterMap, GroupId};
 
 use super::RecoveryError;
 
@@ -111,14 +111,13 @@ impl ClusterSurvey {
         Err(RecoveryError::Interrupted(why))
     }
 
-    /// Returns the generation that a recovery starts, if the cluster is known to have reached format level 13. It continues the
-    /// highest prepared one, which an interrupted recovery may have started on a node that is now lost.
+    /// Returns the generation that a recovery starts. It continues the highest prepared one, which an interrupted recovery
+    /// may have started on a node that is now lost.
     pub(super) fn next_generation(&self) -> Option<Lineage> {
-        let has_level = self.map.pending().supports(FormatLevel::Release0_5)
-            && !planted::is(planted::FENCE_BY_LIST);
-        let parent = self
-            .generation()
-            .or_else(|| has_level.then(Lineage::default))?;
+        if planted::is(planted::FENCE_BY_LIST) {
+            return None;
+        }
+        let parent = self.generation().unwrap_or_default();
         let states = self.map.groups().iter().filter_map(|it| self.data(it.id));
         let revision = states.map(|it| it.resolved).min().unwrap_or(0);
         let id = self.nodes.values().next()?.nonce;

@@ -11,9 +11,9 @@ use caucus_api::recovery::{
     ReplicaSurvey, VoterSet,
 };
 use caucus_ring::{
-    ClusterId, ClusterMap, Epoch, FormatLevel, Group, GroupId, GroupState, MapContent, Node,
-    NodeId, PendingChanges, Replica, ReplicaId, ReplicaRole, Roles, Rules, SplitDirectory,
-    SplitMode, SplitRange, Splits, Vnode, VnodeMove, VnodeRanges, VnodeSet,
+    ClusterId, ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, Node, NodeId,
+    PendingChanges, Replica, ReplicaId, ReplicaRole, Roles, Rules, SplitDirectory, SplitMode,
+    SplitRange, Splits, Vnode, VnodeMove, VnodeRanges, VnodeSet,
 };
 
 use super::discovery::discover;
@@ -63,10 +63,7 @@ fn content() -> MapContent {
             .map(|it| GroupId(u32::from(it % 3 + 1)))
             .collect(),
         splits: Splits::default(),
-        pending: PendingChanges {
-            level: FormatLevel::Recovery.number(),
-            ..PendingChanges::default()
-        },
+        pending: PendingChanges::default(),
     }
 }
 
@@ -167,9 +164,6 @@ fn unnecessary_or_impossible_recovery_is_refused() {
         &[],
         "group 2 has no surviving replica",
     );
-    let mut older = content();
-    older.pending.level = FormatLevel::SeparateValues.number();
-    assert_refused(&survey_of(older, &[3, 4, 5]), &[], "format level 7");
     let mut survey = survey_of(content(), &[3, 4, 5]);
     replica_of(&mut survey, 1, 3).leader = 1;
     assert_refused(
@@ -261,25 +255,16 @@ fn survivor_that_stops_after_its_choice_interrupts_the_recovery() {
 
 #[test]
 fn later_recovery_supersedes_the_steps_and_surveys_of_an_earlier_one() {
-    let latest = FormatLevel::Release0_5.number();
-    for level in [latest - 1, latest] {
-        let mut content = content();
-        content.pending.level = level;
-        let mut first = survey_of(content, &[3, 4, 5]);
-        first.start_generation();
-        let (mut second, lost) = (first.clone(), first.lost_nodes());
-        assert_eq!(second.check_continues(&first, &lost), Ok(()));
-        second.start_generation();
-        let is_gated = level == latest;
-        assert_eq!(second.check_continues(&first, &lost).is_err(), is_gated);
-        let step = first.request(3, RecoveryStep::Accounts(0));
-        assert_eq!(step.lineage.is_some(), is_gated);
-        assert!(!step.is_superseded_by(first.generation().as_ref()));
-        assert_eq!(
-            step.is_superseded_by(second.generation().as_ref()),
-            is_gated
-        );
-    }
+    let mut first = survey_of(content(), &[3, 4, 5]);
+    first.start_generation();
+    let (mut second, lost) = (first.clone(), first.lost_nodes());
+    assert_eq!(second.check_continues(&first, &lost), Ok(()));
+    second.start_generation();
+    assert!(second.check_continues(&first, &lost).is_err());
+    let step = first.request(3, RecoveryStep::Accounts(0));
+    assert!(step.lineage.is_some());
+    assert!(!step.is_superseded_by(first.generation().as_ref()));
+    assert!(step.is_superseded_by(second.generation().as_ref()));
 }
 
 #[test]
@@ -460,20 +445,18 @@ fn address_that_is_announced_during_the_wait_gets_another_survey() {
 }
 
 #[test]
-fn generations_start_at_level_13_and_continue_despite_a_stale_map() {
-    let (mut stale, mut current) = (survey_of(content(), &[3, 4]), content());
-    assert_eq!(stale.next_generation(), None);
-    current.pending.level = FormatLevel::Release0_5.number();
-    stale.nodes.get_mut(&4).unwrap().lineage = survey_of(current, &[4]).next_generation();
-    assert_eq!(stale.next_generation().unwrap().generation(), 2);
+fn a_recovery_continues_the_generation_that_one_node_has_prepared() {
+    let mut survey = survey_of(content(), &[3, 4]);
+    let first = survey.next_generation().unwrap();
+    assert_eq!(first.generation(), 1);
+    survey.nodes.get_mut(&4).unwrap().lineage = Some(first);
+    assert_eq!(survey.next_generation().unwrap().generation(), 2);
 }
 
 #[test]
-fn replicas_that_may_be_better_are_set_aside_from_level_13() {
-    let set_aside = |level: FormatLevel, change: fn(&mut ClusterSurvey)| {
-        let mut content = content();
-        content.pending.level = level.number();
-        let mut survey = survey_of(content, &[3, 4, 5]);
+fn replicas_that_may_be_better_are_set_aside() {
+    let set_aside = |change: fn(&mut ClusterSurvey)| {
+        let mut survey = survey_of(content(), &[3, 4, 5]);
         let mut learner = replica_of(&mut survey, 1, 3).clone();
         (learner.member, learner.last_index, learner.applied) = (member(1, 5), 9, 9);
         survey.nodes.get_mut(&5).unwrap().replicas.push(learner);
@@ -490,11 +473,9 @@ fn replicas_that_may_be_better_are_set_aside_from_level_13() {
         });
         survey.nodes.get_mut(&node).unwrap().doubtful = doubtful.into();
     }
-    let level = FormatLevel::Release0_5;
-    assert!(set_aside(level, |_| ()).is_empty());
-    assert_eq!(set_aside(level, |it| doubt(it, 4, false)), [(4, "stopped")]);
-    assert_eq!(set_aside(level, |it| doubt(it, 3, true)), [(5, "disputed")]);
-    let sealed = set_aside(level, |it| replica_of(it, 1, 3).last_term = 1_000_002);
+    assert!(set_aside(|_| ()).is_empty());
+    assert_eq!(set_aside(|it| doubt(it, 4, false)), [(4, "stopped")]);
+    assert_eq!(set_aside(|it| doubt(it, 3, true)), [(5, "disputed")]);
+    let sealed = set_aside(|it| replica_of(it, 1, 3).last_term = 1_000_002);
     assert_eq!(sealed, [(5, "possibly_newer")]);
-    assert!(set_aside(FormatLevel::Recovery, |it| doubt(it, 4, false)).is_empty());
 }

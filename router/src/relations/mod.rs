@@ -9,7 +9,6 @@ mod catalog;
 pub(crate) mod comparison;
 mod report;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_api::holds::HistoryHolds;
@@ -17,7 +16,7 @@ use caucus_api::relations::{GroupRelations, RelationsQuery};
 use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
-use caucus_ring::{ClusterMap, FormatLevel, GroupId, VnodeRanges};
+use caucus_ring::{ClusterMap, GroupId, VnodeRanges};
 use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::{Instant, sleep};
@@ -60,13 +59,13 @@ struct RelationsPass {
 
 impl Router {
     /// Returns the lasting disagreements of one data group, or of all, with the catalog and the other groups. The check
-    /// changes nothing, and finds nothing below format level 13.
+    /// changes nothing.
     ///
     /// # Errors
     ///
     /// A group does not respond within 15 s, and the check has found nothing before.
     pub async fn check_relations(&self, only: Option<GroupId>) -> Result<Vec<Disagreement>, Error> {
-        let Some(map) = self.map_with_relations() else {
+        let Some(map) = self.map() else {
             return Ok(Vec::new());
         };
         let mut pass = RelationsPass::new(self, false);
@@ -79,14 +78,13 @@ impl Router {
         Ok(pass.found)
     }
 
-    /// Returns the lowest revision of a recent transaction that a group has committed and another participant lacks. The
-    /// check finds nothing below format level 13.
+    /// Returns the lowest revision of a recent transaction that a group has committed and another participant lacks.
     ///
     /// # Errors
     ///
     /// A group does not respond within 15 s.
     pub async fn check_commits(&self, group: GroupId) -> Result<Option<u64>, Error> {
-        let groups = self.map_with_relations().map(|map| serving_groups(&map));
+        let groups = self.map().map(|map| serving_groups(&map));
         let Some(groups) = groups.filter(|groups| groups.contains(&group)) else {
             return Ok(None);
         };
@@ -110,7 +108,7 @@ impl Router {
 
     /// Repairs what [`Router::check_relations`] finds, as far as that is safe, and returns all findings.
     pub(crate) async fn reconcile(&self) -> Result<Vec<Disagreement>, Error> {
-        if self.map_with_relations().is_none() {
+        if self.map().is_none() {
             return Ok(Vec::new());
         }
         let mut pass = RelationsPass::new(self, true);
@@ -151,11 +149,6 @@ impl Router {
             }
             previous = due;
         }
-    }
-
-    fn map_with_relations(&self) -> Option<Arc<ClusterMap>> {
-        self.map()
-            .filter(|map| map.pending().supports(FormatLevel::Release0_5))
     }
 }
 

@@ -166,9 +166,7 @@ fn end(failure: &RequestError, at: u64) -> GroupWatchEnd {
     };
     GroupWatchEnd::from(match &error.reason {
         Reason::Compacted { revision } => End::Compacted {
-            // Nodes of an earlier release keep no events of the compacted revision itself, and reject that revision
-            // too.
-            revision: (*revision).max(at + 2),
+            revision: *revision,
         },
         Reason::Unavailable(_) | Reason::Busy(_) | Reason::Deadline => {
             End::Lagging { resume: at + 1 }

@@ -39,8 +39,8 @@ struct MockLeaderState {
     position: u64,
     compacted: u64,
     floor: u64,
-    /// Whether the leader runs a release that keeps no events of the compacted revision itself.
-    is_earlier: bool,
+    /// Whether the leader has already removed the events below the compacted revision.
+    has_removed_events: bool,
     open: Option<(u64, ReplyTo)>,
     questions: usize,
     /// The number of Replay and List requests.
@@ -86,7 +86,7 @@ impl MockLeaderState {
     }
 
     fn replay(&self, after: u64) -> ReplyBody {
-        if self.is_earlier && after < self.compacted {
+        if self.has_removed_events && after + 1 < self.compacted {
             let revision = self.compacted;
             return ReplyBody::Error(Failure::Compacted { revision }.into());
         }
@@ -460,19 +460,6 @@ async fn revisions_after_widening(version: u64, first_since: u64) -> Vec<u64> {
     revisions
 }
 
-#[tokio::test]
-async fn leader_of_an_earlier_release_reports_the_first_valid_revision() {
-    let (mut watches, _leader) = play(MockLeaderState {
-        is_earlier: true,
-        ..past()
-    });
-    open(&mut watches, 1, 5, true).await;
-    let compacted = End::Compacted { revision: 6 };
-    assert_eq!(next(&mut watches).await, Err(compacted));
-    open(&mut watches, 1, 6, true).await;
-    assert_eq!(next(&mut watches).await, Ok(vec![9]));
-}
-
 /// While a vnode moves, a leader refuses a request and keeps the previous one open.
 #[tokio::test(start_paused = true)]
 async fn a_refused_request_does_not_wait_for_the_open_one() {
@@ -515,7 +502,8 @@ async fn a_compacted_session_ends_only_the_watches_that_miss_events() {
     tokio::time::sleep(Duration::from_millis(10)).await;
     let (call, reply) = {
         let mut played = leader.0.lock().unwrap();
-        (played.position, played.compacted, played.is_earlier) = (30, 20, true);
+        (played.position, played.compacted) = (30, 20);
+        played.has_removed_events = true;
         played.changes.push(30);
         played.open.take().unwrap()
     };

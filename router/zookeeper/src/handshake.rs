@@ -115,7 +115,7 @@ async fn session(
         }
         // A resumption reads nothing, because a read would wait behind those of other clients.
         id => {
-            tree.check_format_level()?;
+            tree.check_map()?;
             let password = connect_request.password.as_deref();
             // Copy, because the session would pin a request of any size.
             let secret = Bytes::copy_from_slice(password.unwrap_or_default());

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use caucus_api::shard::LeaseStep;
 use caucus_api::txn::{TxnBuilder, lease_step};
 use caucus_api::{LeaseStepKind, ProblemKind};
-use caucus_ring::FormatLevel;
 use caucus_router::{LeaseError, Transacted};
 use tokio::time::Instant;
 
@@ -65,10 +64,7 @@ impl ZnodeTree {
             let (ttl, renewed) = (session_timeout + MARGIN, Instant::now());
             let grant = LeaseStep {
                 ttl_s: ttl.as_secs(),
-                secret: match frontend.supports(FormatLevel::Release0_5) {
-                    true => self.bound_secret(&secret),
-                    false => secret.clone(),
-                },
+                secret: self.bound_secret(&secret),
                 ..lease_step(LeaseStepKind::Grant, id)
             };
             let txn = TxnBuilder::new().lease(grant).build();
@@ -114,11 +110,10 @@ impl ZnodeTree {
         if secret.len() != SECRET_BYTES {
             return Ok(None);
         }
-        // Both forms are tried at every level, because another node may have seen a new level first.
         let mut attached = self
             .attach_lease(id, self.bound_secret(&secret), deadline)
             .await?;
-        // A lease from below format level 13 holds the password itself, and only its vnode identifies its tree.
+        // A lease of an earlier release may hold the password itself, and only its vnode identifies its tree.
         let map = self.frontend.map();
         let is_here = map.is_none_or(|map| map.ring().lease_vnode(id) == map.vnode(&self.root));
         if attached.is_none() && is_here {

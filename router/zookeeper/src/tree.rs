@@ -7,9 +7,8 @@ use bytes::Bytes;
 use caucus_access::{AdmissionGate, Frontend};
 use caucus_api::shard::{ZnodeStep, Znodes, ZnodesDone};
 use caucus_api::txn::TxnBuilder;
-use caucus_api::znode::TOO_OLD;
 use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer, ZnodeRefusal, ZnodeStepKind, znode};
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_zookeeper_wire::Code;
 use tokio::time::Instant;
@@ -87,16 +86,15 @@ impl ZnodeTree {
         Ok(zxid.min(self.frontend.granted(deadline).await?.0))
     }
 
-    pub(super) fn check_format_level(&self) -> Result<(), ZkFailure> {
-        match self.frontend.supports(FormatLevel::ZooKeeper) {
-            true => Ok(()),
-            false => Err(ZkFailure::Disconnect(TOO_OLD.to_owned())),
-        }
+    /// Fails at once on a node without a cluster map, so that a client tries another node.
+    pub(super) fn check_map(&self) -> Result<(), ZkFailure> {
+        let no_map = || ZkFailure::Disconnect("the node has no cluster map yet".to_owned());
+        self.frontend.map().map(drop).ok_or_else(no_map)
     }
 
     /// Creates the built-in znodes if they are missing, and returns a revision at which they exist.
     pub(super) async fn found(&self, deadline: Instant) -> Result<u64, ZkFailure> {
-        self.check_format_level()?;
+        self.check_map()?;
         let top = znode::key(&self.root, b"/");
         let frontend = self.frontend.as_system();
         let there = frontend.get(top, true, Revision(0), deadline).await?;
@@ -137,8 +135,7 @@ impl ZnodeTree {
     }
 }
 
-/// Executes the units in order, in one log entry, and returns the revision and the result of each. Below format level
-/// 10, all units share one revision.
+/// Executes the units in order, in one log entry, and returns the revision and the result of each.
 pub(super) async fn write(
     frontend: &Frontend,
     units: Vec<Znodes>,
@@ -148,9 +145,12 @@ pub(super) async fn write(
     if count == 0 {
         return Ok(Vec::new());
     }
-    let (mut txn, in_series) = (TxnBuilder::new(), frontend.supports(FormatLevel::Zxids));
+    let mut txn = TxnBuilder::new();
     for unit in units {
-        txn = txn.operation(TxnOp::Znodes(Znodes { in_series, ..unit }));
+        txn = txn.operation(TxnOp::Znodes(Znodes {
+            in_series: true,
+            ..unit
+        }));
     }
     let done = frontend.txn(txn.build(), None, deadline).await?.done;
     if let Some(problem) = &done.problem {
@@ -164,8 +164,7 @@ pub(super) async fn write(
             _ => ZkFailure::Disconnect(why),
         });
     }
-    let revisions = (0..).map(|offset| done.revision + u64::from(in_series) * offset);
-    let answers = revisions.zip(done.answers);
+    let answers = (done.revision..).zip(done.answers);
     let answers = answers.map(|(revision, answer)| match answer.answer {
         // A refusal of a later release would otherwise read as `None`, which is a success.
         Some(TxnOpAnswer::Znodes(done)) if ZnodeRefusal::try_from(done.refusal).is_ok() => {

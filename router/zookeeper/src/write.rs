@@ -4,7 +4,6 @@ use bytes::Bytes;
 use caucus_access::Upkeep;
 use caucus_api::shard::{ZnodeDone, ZnodeStep, Znodes, ZnodesDone};
 use caucus_api::{ZnodeKind, ZnodeRefusal, ZnodeStepKind, znode};
-use caucus_ring::FormatLevel;
 use caucus_zookeeper_wire::{Code, Create, MultiStepResult, Request, ZkResponse, operation, path};
 use tokio::time::Instant;
 
@@ -191,7 +190,7 @@ impl Client {
             Request::SetData(body) => {
                 self.is_path(&body.path)?;
                 Ok(ZnodeStep {
-                    data: self.data(body.data.as_ref())?,
+                    data: body.data.clone().unwrap_or_default(),
                     is_null: body.data.is_none(),
                     ..step(ZnodeStepKind::Set, &body.path, body.version)
                 })
@@ -204,17 +203,6 @@ impl Client {
                 })
             }
             _ => Err(Code::BadArguments),
-        }
-    }
-
-    fn data(&self, data: Option<&Bytes>) -> Result<Bytes, Code> {
-        let data = data.cloned().unwrap_or_default();
-        // The frame size limits the data to the maximum of the latest format level.
-        match data.len() <= znode::data_bytes_max(false)
-            || self.frontend.supports(FormatLevel::Zxids)
-        {
-            true => Ok(data),
-            false => Err(Code::BadArguments),
         }
     }
 
@@ -244,7 +232,7 @@ impl Client {
             return Err(Code::BadArguments);
         }
         Ok(ZnodeStep {
-            data: self.data(create_request.data.as_ref())?,
+            data: create_request.data.clone().unwrap_or_default(),
             is_null: create_request.data.is_none(),
             acl: acl::stored(&create_request.acl, &self.ids)?,
             node: node as i32,

@@ -5,10 +5,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_accounts::{Accounts, LEGACY_QUOTAS_MAX, Quota};
+use caucus_accounts::{Accounts, Quota, SHORT_QUOTA_LIST_MAX};
 use caucus_api::range::prefix_end;
 use caucus_metrics::BackgroundTask;
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::{Error, Listing, Outcome, Reason};
 use futures::future::{BoxFuture, try_join_all};
 use tokio::time::{Instant, timeout_at};
@@ -35,13 +35,12 @@ impl UsageSource for Frontend {
             ..Listing::default()
         };
         let router = self.shared.router.clone();
-        let counts_metadata = self.supports(FormatLevel::Release0_5);
         Box::pin(async move {
             let deadline = Instant::now() + router.options().timeout_max;
             match router.list(&listing, Revision(0), deadline).await {
                 Ok(page) => Ok(QuotaUsage {
                     keys: page.count,
-                    bytes: page.bytes + u64::from(counts_metadata) * page.metadata_bytes,
+                    bytes: page.bytes + page.metadata_bytes,
                 }),
                 Err(error) => {
                     BackgroundTask::Usage.retries(&error);
@@ -82,7 +81,7 @@ impl QuotaMeters {
         let meters = Vec::from_iter(quotas.iter().map(|quota| self.meter(quota, accounts)));
         let times = meters.iter().map(|meter| meter.last().map(|(at, _)| at));
         let mut due = Vec::from_iter(times.zip(0..quotas.len()));
-        let (is_long, now) = (quotas.len() > LEGACY_QUOTAS_MAX, Instant::now());
+        let (is_long, now) = (quotas.len() > SHORT_QUOTA_LIST_MAX, Instant::now());
         let mut patience = deadline.saturating_duration_since(now) / 2;
         if is_long {
             due.retain(|(at, _)| at.is_none_or(|at| at + COUNT_AGE_MAX <= now));

@@ -6,7 +6,7 @@ use caucus_api::WriteAction;
 use caucus_api::backup::{self, Kind};
 use caucus_api::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use caucus_api::shard::{Delete, Item, Put, Write};
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use tokio::time::Instant;
 
 use super::guard::{EntryGuard, write_keys};
@@ -36,13 +36,11 @@ impl EntryWriter {
     /// Authorizes a request of a full restore, which preserves create revisions and zxids, accepts leases and ignores quotas.
     pub async fn full(frontend: &Frontend, deadline: Instant) -> Result<EntryWriter, RestoreError> {
         let frontend = frontend.for_full_restore(deadline).await?;
-        frontend.check_full_restore_level()?;
         let granted = frontend.granted(deadline).await?;
-        let zxids_up_to = frontend.supports(FormatLevel::Zxids).then_some(granted);
         Ok(EntryWriter {
             frontend,
             granted: Some(granted),
-            trees: RestoredTrees::new(zxids_up_to),
+            trees: RestoredTrees::new(Some(granted)),
         })
     }
 

@@ -1,11 +1,6 @@
 //! The errors of a restore.
 
-use std::sync::Arc;
-
-use caucus_ring::ClusterMap;
 use caucus_router::{Error, LeaseError};
-
-use crate::Frontend;
 
 /// The reason why a step of a restore has failed. Each text is the message for the client.
 #[derive(Debug)]
@@ -18,8 +13,6 @@ pub enum RestoreError {
     TooLarge(String),
     /// The destination has keys of another client.
     Occupied(String),
-    /// The cluster's format level is too low.
-    MixedVersions(&'static str),
     /// A znode's ACL forbids the restore.
     Forbidden(&'static str),
     /// The entries cannot be applied to the destination.
@@ -36,10 +29,4 @@ impl From<Error> for RestoreError {
     fn from(error: Error) -> RestoreError {
         RestoreError::Store(error)
     }
-}
-
-/// Returns the cluster map. A node that has no map yet must not report a low format level.
-pub(super) fn loaded_map(frontend: &Frontend) -> Result<Arc<ClusterMap>, RestoreError> {
-    let why = "the cluster map is not loaded yet";
-    frontend.map().ok_or(RestoreError::Unavailable(why))
 }

@@ -2,7 +2,6 @@
 
 use caucus_accounts::{Access, Change, ChangeOptions, ClusterPrivilege, RestoreRunStep, Restores};
 use caucus_activity::events::{ClusterEvent, ClusterEventKind};
-use caucus_ring::FormatLevel;
 use caucus_router::Completion;
 use tokio::time::Instant;
 
@@ -28,14 +27,15 @@ impl Frontend {
     }
 
     /// Records the start or the end of a restore or an import. The cluster takes no backups in between. Returns whether
-    /// the cluster distinguishes this run from others with its prefix.
+    /// the step has an ID, which distinguishes its run from others with the same prefix.
     pub async fn record_restore_step(
         &self,
         step: RestoreRunStep,
         deadline: Instant,
     ) -> Result<bool, AccountChangeError> {
-        self.allow_restore_record(deadline).await?;
-        let is_distinct = step.id != 0 && self.supports(FormatLevel::Release0_5);
+        // A record stops the backups of the whole cluster.
+        self.require(ClusterPrivilege::Admin, deadline).await?;
+        let is_distinct = step.id != 0;
         let is_start = step.is_complete.is_none();
         let change = match (is_distinct, is_start) {
             (true, _) => Change::RestoreRun(step),
@@ -57,7 +57,7 @@ impl Frontend {
         dry_run: bool,
         deadline: Instant,
     ) -> Result<Vec<String>, AccountChangeError> {
-        self.allow_restore_record(deadline).await?;
+        self.require(ClusterPrivilege::Admin, deadline).await?;
         let known = self.newest_accounts(deadline).await?;
         let mut prefixes = known.accounts().restores().unfinished.clone();
         prefixes.retain(|unfinished| unfinished.starts_with(prefix));
@@ -74,18 +74,6 @@ impl Frontend {
         };
         Completion::new(steps).await?;
         Ok(prefixes)
-    }
-
-    /// A record stops the backups of the whole cluster, so it requires the `admin` privilege.
-    async fn allow_restore_record(&self, deadline: Instant) -> Result<(), AccountChangeError> {
-        self.require(ClusterPrivilege::Admin, deadline).await?;
-        // A placement replica of an older release could not decode the log entry.
-        if self.supports(FormatLevel::HoldsAndFollowing) {
-            return Ok(());
-        }
-        let why = "the record of restores requires format level 12; see `caucus cluster upgrade`";
-        let code = "mixed_versions".to_owned();
-        Err(AccountChangeError::Other(code, why.to_owned()))
     }
 
     fn record_restore(&self, kind: ClusterEventKind, verb: &str) {
@@ -131,8 +119,8 @@ impl Frontend {
         deadline: Instant,
     ) -> Result<u64, ContentsError> {
         let generation = self.generation(deadline).await?;
-        // A client of an earlier release states no generation, so it may be continuing a backup from before a group
-        // recovery. A read after the highest revision only asks for the cluster ID.
+        // A client that states no generation may be continuing a backup from before a group recovery.
+        // A read after the highest revision only asks for the cluster ID.
         let continues = wanted
             .after
             .is_some_and(|after| after.0 <= RESTORED_REVISION_MAX)

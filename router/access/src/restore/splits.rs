@@ -31,23 +31,16 @@ impl SplitPlan {
             return SplitPlan::default();
         };
         let own = SavedSplits::of(map);
-        SplitPlan::compare(&saved, own.as_ref(), map.groups().len(), result)
+        SplitPlan::compare(&saved, &own, map.groups().len(), result)
     }
 
-    /// `own` is `None` if the cluster does not support splits.
     fn compare(
         saved: &SavedSplits,
-        own: Option<&SavedSplits>,
+        own: &SavedSplits,
         groups: usize,
         result: &mut RestoredMetadata,
     ) -> SplitPlan {
         let mut plan = SplitPlan::default();
-        let Some(own) = own else {
-            for directory in &saved.directories {
-                skip(directory, "the cluster is below format level 9", result);
-            }
-            return plan;
-        };
         if saved.is_auto != own.is_auto {
             let action = match saved.is_auto {
                 true => Action::EnableAuto,
@@ -160,9 +153,9 @@ mod tests {
     }
 
     /// Plans the restore of [`backup`], and describes each request by its action and prefix.
-    fn plan(own: Option<SavedSplits>, groups: usize) -> (String, RestoredMetadata) {
+    fn plan(own: SavedSplits, groups: usize) -> (String, RestoredMetadata) {
         let mut result = RestoredMetadata::default();
-        let plan = SplitPlan::compare(&backup(), own.as_ref(), groups, &mut result);
+        let plan = SplitPlan::compare(&backup(), &own, groups, &mut result);
         let describe = |it: &SetSplit| format!("{:?}{}", it.action(), it.prefix.escape_ascii());
         let requests: Vec<String> = plan.sequences.iter().flatten().map(describe).collect();
         (requests.join(" "), result)
@@ -170,7 +163,7 @@ mod tests {
 
     #[test]
     fn new_cluster_receives_the_setting_and_all_directories() {
-        let (requests, result) = plan(Some(splits(true, &[])), 2);
+        let (requests, result) = plan(splits(true, &[]), 2);
         let expected = "DisableAuto Replace/a/ Release/a/ Replace/m/ Pin/p/";
         assert_eq!(requests, expected);
         assert!(result.kept.is_empty() && result.skipped_splits.is_empty());
@@ -178,24 +171,22 @@ mod tests {
 
     #[test]
     fn decisions_that_the_cluster_cannot_follow_are_reported() {
-        let (requests, result) = plan(Some(splits(false, &[])), 1);
+        let (requests, result) = plan(splits(false, &[]), 1);
         assert_eq!(requests, "Pin/p/");
         let skipped = "directory `/m/` (the cluster has only one group)";
         assert_eq!(result.skipped_splits, [skipped]);
-        let (requests, result) = plan(None, 2);
-        assert_eq!((requests.as_str(), result.skipped_splits.len()), ("", 2));
     }
 
     #[test]
     fn repeated_restore_continues_and_keeps_the_decisions_of_the_target() {
-        let (requests, result) = plan(Some(backup()), 2);
+        let (requests, result) = plan(backup(), 2);
         assert!(requests.is_empty() && result.kept.is_empty());
         let own = [
             ("/a/", SavedMode::Manual, "m"),
             ("/m/", SavedMode::Pinned, ""),
             ("/p/", SavedMode::Auto, "x"),
         ];
-        let (requests, result) = plan(Some(splits(false, &own)), 2);
+        let (requests, result) = plan(splits(false, &own), 2);
         assert_eq!(requests, "Release/a/ Pin/p/");
         assert_eq!(result.kept, ["directory `/m/`"]);
     }

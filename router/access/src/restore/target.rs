@@ -4,11 +4,11 @@ use caucus_accounts::{Access, ClusterPrivilege};
 use caucus_api::backup::ClusterMetadata;
 use caucus_api::range::prefix_end;
 use caucus_api::znode;
-use caucus_ring::{FormatLevel, Revision, wire};
+use caucus_ring::{Revision, wire};
 use caucus_router::{Completion, Error};
 use tokio::time::Instant;
 
-use super::error::{RestoreError, loaded_map};
+use super::error::RestoreError;
 use crate::{AccountChangeError, AuthAction, Frontend};
 
 /// The highest revision that a restore may skip to: the largest integer that JSON numbers represent exactly.
@@ -37,11 +37,6 @@ impl Frontend {
             return Err(RestoreError::Invalid(format!(
                 "`{prefix}` is inside a ZooKeeper tree, which can only be restored as a whole"
             )));
-        }
-        if !loaded_map(self)?.pending().supports(FormatLevel::Accounts) {
-            let why =
-                "some nodes run a release that cannot restore keys; see `caucus cluster upgrade`";
-            return Err(RestoreError::MixedVersions(why));
         }
         let (first, revision) = self.first_client_key(start, deadline).await?;
         if let Some(first) = first {
@@ -73,24 +68,10 @@ impl Frontend {
         up_to: Revision,
         deadline: Instant,
     ) -> Result<Revision, RestoreError> {
-        if !loaded_map(self)?.pending().supports(FormatLevel::Zxids) {
-            let why = "preserving zxids requires format level 10; see `caucus cluster upgrade`";
-            return Err(RestoreError::MixedVersions(why));
-        }
         self.require(ClusterPrivilege::Admin, deadline).await?;
         match self.granted(deadline).await? {
             granted if granted >= up_to => Ok(granted),
             _ => Ok(self.skip_to(up_to, deadline).await?),
-        }
-    }
-
-    /// Fails unless all nodes support a full restore.
-    pub fn check_full_restore_level(&self) -> Result<(), RestoreError> {
-        let why =
-            "a restore of cluster metadata requires format level 8; see `caucus cluster upgrade`";
-        match self.supports_full_restore() {
-            true => Ok(()),
-            false => Err(RestoreError::MixedVersions(why)),
         }
     }
 

@@ -5,16 +5,15 @@
 
 use bytes::Bytes;
 use caucus_api::backup::{ANY_REVISION, Kind};
-use caucus_api::limits::TXN_OPERATIONS_MAX;
+use caucus_api::limits::{TXN_OPERATIONS_MAX, ZNODE_BYTES_MAX};
 use caucus_api::shard::{Item, Record, ZnodeStep, Znodes};
 use caucus_api::txn::TxnBuilder;
-use caucus_api::znode::TOO_OLD;
 use caucus_api::{TxnOp, ZnodeStepKind, znode};
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::{Op, OpAnswer};
 use tokio::time::Instant;
 
-use super::error::{RestoreError, loaded_map};
+use super::error::RestoreError;
 use super::guard::{EntryGuard, conflict, raced};
 use crate::Frontend;
 
@@ -103,17 +102,13 @@ impl RestoredTrees {
         if self.steps.is_empty() {
             return Ok(());
         }
-        let map = loaded_map(frontend)?;
-        if !map.pending().supports(FormatLevel::ZooKeeper) {
-            return Err(RestoreError::MixedVersions(TOO_OLD));
-        }
         let mut units: Vec<ImportUnit> = Vec::new();
         let mut bytes = 0;
         let importer = frontend.znode_importer();
         for (root, mut step, guard) in self.steps {
             step.importer = importer;
             let more = step.record.as_ref().map_or(0, |record| record.value.len());
-            check_size(&step, more, &map)?;
+            check_size(&step, more)?;
             // A guard repeats the key. The deletion of an ephemeral znode stays with its import.
             bytes += more + root.len() + 2 * step.path.len() + 64;
             let count = units.last().map_or(0, |unit| unit.steps.len());
@@ -236,22 +231,12 @@ impl ImportUnit {
     }
 }
 
-/// Rejects a znode whose data exceeds the limit of the cluster's format level.
-fn check_size(
-    step: &ZnodeStep,
-    bytes: usize,
-    map: &caucus_ring::ClusterMap,
-) -> Result<(), RestoreError> {
-    let is_upgraded = map.pending().supports(FormatLevel::Zxids);
-    let limit = znode::data_bytes_max(is_upgraded);
-    if bytes <= limit {
+/// Rejects a znode whose data exceeds the limit.
+fn check_size(step: &ZnodeStep, bytes: usize) -> Result<(), RestoreError> {
+    if bytes <= ZNODE_BYTES_MAX {
         return Ok(());
     }
     let path = String::from_utf8_lossy(&step.path);
-    let remedy = match is_upgraded {
-        true => "",
-        false => " below format level 10; see `caucus cluster upgrade`",
-    };
-    let why = format!("the znode `/{path}` has {bytes} bytes, and the limit is {limit}{remedy}");
+    let why = format!("the znode `/{path}` has {bytes} bytes, and the limit is {ZNODE_BYTES_MAX}");
     Err(RestoreError::TooLarge(why))
 }

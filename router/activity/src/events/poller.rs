@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn brief_failures_older_releases_and_stale_leaders_are_not_outages() {
+    fn brief_failures_malformed_responses_and_stale_leaders_are_not_outages() {
         assert!(observe(&mut EventLog::default(), 1, ".xx.xx..", "rrrrppss").is_empty());
         assert!(!MissingReason::Unsupported.is_outage() && !MissingReason::Busy.is_outage());
     }

@@ -47,7 +47,7 @@ fn survivor_that_missed_a_routing_rule_is_refused() {
         }
         assert_eq!(report(&survey, &[]).is_ok(), version == 1);
     }
-    // A failed change only uses up a version, but an earlier release does not show that.
+    // A failed change only uses up a version, which a survey without the rules does not show.
     let mut survey = behind(1, Vec::new());
     assert!(report(&survey, &[]).is_ok());
     data_of(&mut survey, 1, 3).rules = None;

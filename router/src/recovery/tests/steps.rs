@@ -10,7 +10,6 @@ use caucus_node_client::{LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_peer::{
     Frame, Handler, Hello, Link, Listener, Net, Peers, PeersOptions, ServerOptions, Socket, serve,
 };
-use caucus_ring::FormatLevel;
 use caucus_sync::Mutex;
 use futures::future::BoxFuture;
 use prost::Message;
@@ -84,9 +83,7 @@ impl Handler for MockNodes {
 
 /// Starts the recovery of groups 0 to 2, and returns why it is interrupted. Group 1 also has a lagging learner.
 async fn interruption_after_seal(group: u32, change: fn(&mut ClusterSurvey)) -> String {
-    let mut content = content();
-    content.pending.level = FormatLevel::Release0_5.number();
-    let mut survey = survey_of(content, &[3, 4, 5]);
+    let mut survey = survey_of(content(), &[3, 4, 5]);
     let mut learner = replica_of(&mut survey, 1, 3).clone();
     (learner.member, learner.last_index, learner.applied) = (member(1, 5), 9, 9);
     survey.nodes.get_mut(&5).unwrap().replicas.push(learner);

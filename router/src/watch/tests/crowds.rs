@@ -39,7 +39,7 @@ async fn a_thousand_watches_share_their_reads_and_keep_their_own_positions() {
     for (compacted, strict) in [(0, true), (600, true), (600, false)] {
         let (mut watches, leader) = play(MockLeaderState {
             compacted,
-            is_earlier: true,
+            has_removed_events: true,
             ..paged()
         });
         for from in 1..=1000 {
@@ -50,7 +50,7 @@ async fn a_thousand_watches_share_their_reads_and_keep_their_own_positions() {
             let own = paged().changes.into_iter().filter(|it| *it >= from);
             assert_eq!(
                 all[&from],
-                (from > compacted).then(|| own.collect()),
+                (from >= compacted).then(|| own.collect()),
                 "{from}"
             );
         }

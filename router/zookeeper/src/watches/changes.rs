@@ -101,7 +101,7 @@ impl Emitter<'_> {
                 }
             }
         }
-        // Below format level 10, a child can be created and deleted in one revision without a trace of its own.
+        // In the history of earlier releases, a child can be created and deleted in one revision without a trace of its own.
         for (path, (acl, has_event)) in parents {
             if !has_event {
                 self.emit(EventType::NodeChildrenChanged, &path, acl);
