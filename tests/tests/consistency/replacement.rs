@@ -94,7 +94,7 @@ fn travel(nemesis: &mut Nemesis<'_>) -> Vec<NemesisFault> {
 
 /// Grows a new cluster to `groups` groups.
 fn grow(servers: &Servers, groups: u32) {
-    wait_until("the format level upgrade", LIMIT, || {
+    wait_until("a report from every node", LIMIT, || {
         operate(servers, "cluster upgrade").code == Some(0)
     });
     let first = operate(servers, "group list").json();

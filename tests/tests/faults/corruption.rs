@@ -272,7 +272,7 @@ fn a_corrupt_table_is_reported_until_its_node_is_replaced() {
 
     cluster.allow_exit(VICTIM, caucus_tests::exits::REMOVED);
     let joined = cluster.join();
-    wait_until("the format level upgrade", LIMIT, || {
+    wait_until("a report from every node", LIMIT, || {
         run_at(&endpoint, "cluster upgrade").code == Some(0)
     });
     run_at(

@@ -47,9 +47,8 @@ fn replicas_move_and_nodes_are_removed_under_load() {
     let mut cluster = DevCluster::start(options);
     let load = WriteLoad::start(&cluster, 3);
     load.await_progress(20, LIMIT);
-    // If the placement group's leader has changed since bootstrap, the new leader does not know every node's format
-    // level yet.
-    wait_until("the format level upgrade", LIMIT, || {
+    // `cluster upgrade` succeeds once the placement leader, which may have changed, has heard from every node.
+    wait_until("a report from every node", LIMIT, || {
         at(&cluster, "cluster upgrade").code == Some(0)
     });
 
@@ -68,7 +67,7 @@ fn replicas_move_and_nodes_are_removed_under_load() {
 
     a_removed_node_exits_and_cannot_return(&mut cluster);
 
-    for (change, state) in [("drain", "draining"), ("add", "up")] {
+    for (change, state) in [("drain", "draining"), ("undrain", "up")] {
         at(&cluster, &format!("node {change} 4")).succeeds();
         wait_until("the node's new state to be shown", LIMIT, || {
             shown(&cluster, "node show 4")["state"] == json!(state)
@@ -184,7 +183,7 @@ fn groups_are_added_and_removed_under_load() {
     let watcher = std::thread::spawn(|| follow(watching, "/counted"));
     let held = json!({"ttl": 3600, "owner": "me"});
     let held = client.post("/v1/locks/trip/acquire", &held).done();
-    wait_until("the format level upgrade", LIMIT, || {
+    wait_until("a report from every node", LIMIT, || {
         at(&cluster, "cluster upgrade").code == Some(0)
     });
     kv::put(&mut client, "/counted", &json!(1));
@@ -335,7 +334,7 @@ fn all_initial_nodes_can_be_replaced() {
     let watcher = std::thread::spawn(|| follow(watching, "/counted"));
     let held = json!({"ttl": 3600, "owner": "me"});
     let held = client.post("/v1/locks/trip/acquire", &held).done();
-    wait_until("the format level upgrade", LIMIT, || {
+    wait_until("a report from every node", LIMIT, || {
         by(&cluster, STAY, "cluster upgrade").code == Some(0)
     });
     let leader = |cluster: &DevCluster| by(cluster, STAY, "group show 0").json()["leader"].clone();

@@ -51,7 +51,7 @@ fn the_first_backup_after_a_recovery_lacks_the_discarded_writes() {
     let created = run_at(&survivor, &create);
     created.assert_stderr(0, &["precedes a group recovery"]);
     assert_eq!(created.json()[0]["kind"], "full");
-    // A client of an earlier release states no generation.
+    // This client states no generation.
     let node = &mut cluster.client(3);
     let continued = node.get(&format!("/v1/backup?after={before}"));
     continued.assert_problem(410, "compacted");

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::cancellations::{CallbackGroups, router, router_with_map};
+use crate::cancellations::{CallbackGroups, router};
 use crate::disconnects::node::InProcessNode;
 use crate::support;
 
@@ -14,7 +14,6 @@ use caucus_api::{Failure, ReplyBody, RequestBody};
 use caucus_frontend::Frontend;
 use caucus_frontend::http::HttpOptions;
 use caucus_node_client::AuthCache;
-use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_router::{Op, OpAnswer};
 use serde_json::{Value, json};
 use support::FrontendServer;
@@ -203,7 +202,7 @@ async fn repeated_reads_of_a_key_share_one_buffer() {
 
 /// Sends a batch that reads 1,024 values of 1 MiB. Returns the number of values that the router has fetched when the
 /// response begins.
-async fn values_fetched_before_the_response(level: FormatLevel) -> usize {
+async fn values_fetched_before_the_response() -> usize {
     let (value, fetched) = (
         Bytes::from(vec![b'v'; 1 << 20]),
         Arc::new(AtomicUsize::new(0)),
@@ -223,10 +222,8 @@ async fn values_fetched_before_the_response(level: FormatLevel) -> usize {
         found.record = Some(record);
         Some(ReplyBody::Found(found))
     };
-    let mut content = support::map(1).content().clone();
-    content.pending.level = level.number();
-    let (map, open) = (ClusterMap::new(content).unwrap(), Mutex::default());
-    let router = router_with_map(Arc::new(CallbackGroups { respond, open }), map.into(), || 5);
+    let open = Mutex::default();
+    let router = router(Arc::new(CallbackGroups { respond, open }), || ());
     let frontend = Frontend::new(router, AuthCache::without_users(), None);
     let (address, stop, _) = support::listen(&frontend, HttpOptions::default()).await;
     let gets = (0..1024).map(|key| json!({"get": {"key": key.to_string()}}));
@@ -245,10 +242,8 @@ async fn values_fetched_before_the_response(level: FormatLevel) -> usize {
 
 #[tokio::test]
 async fn large_values_are_fetched_as_the_client_reads() {
-    let fetched = values_fetched_before_the_response(FormatLevel::Release0_6).await;
+    let fetched = values_fetched_before_the_response().await;
     assert!((1..=64).contains(&fetched), "{fetched}");
-    let fetched = values_fetched_before_the_response(FormatLevel::Release0_5).await;
-    assert_eq!(fetched, 1024, "older nodes receive no limit");
 }
 
 #[tokio::test]

@@ -51,14 +51,14 @@ async fn a_leadership_transfer_is_retried_with_a_newer_map() {
     let mut client = server.client().await;
     let failures = [
         Failure::Moved { epoch: 1 },
-        Failure::Invalid("x".to_owned()),
+        Failure::Invalid("the second attempt".to_owned()),
     ];
     server.groups.fail(failures.map(Some));
     let answer = client
         .send("POST", "/v1/groups/1/transfer-leader", &[], "")
         .await;
     let problem = answer.is_problem(503, "unavailable").to_string();
-    assert!(problem.contains("older release"), "{problem}");
+    assert!(problem.contains("the second attempt"), "{problem}");
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use caucus_api::{Groups, ReplyBody, ReplyTo, RequestBody};
 use caucus_frontend::Frontend;
 use caucus_node_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
-use caucus_ring::{ClusterMap, NodeId, Revision};
+use caucus_ring::{NodeId, Revision};
 use caucus_router::{LatchMode, Reason, Router, RouterOptions};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -56,14 +56,17 @@ impl Groups for LatchingGroups {
 }
 
 impl LatchingGroups {
-    fn frontend(self: &Arc<Self>, session: u64, level: u32) -> Frontend {
+    fn frontend(self: &Arc<Self>, session: u64) -> Frontend {
+        let maps = Maps::default();
+        maps.publish(map(1));
+        self.frontend_with(session, maps)
+    }
+
+    fn frontend_with(self: &Arc<Self>, session: u64, maps: Maps) -> Frontend {
         let hello = Hello::new("test", 0);
         let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
         let local = Some((NodeId(1), self.clone() as Arc<dyn Groups>));
         let links = NodeLinks::new(peers.clone(), LinksOptions::default(), session, local);
-        let (maps, mut content) = (Maps::default(), map(1).content().clone());
-        content.pending.level = level;
-        maps.publish(Arc::new(ClusterMap::new(content).unwrap()));
         let placement = PlacementClient::new(peers, Vec::new());
         let router = Router::new(RouterOptions::default(), links, placement, maps);
         Frontend::new(router, AuthCache::without_users(), None)
@@ -106,15 +109,13 @@ impl LatchingGroups {
 #[tokio::test(start_paused = true)]
 async fn a_slow_update_is_not_overtaken_through_another_router() {
     let groups = Arc::new(LatchingGroups::default());
-    groups
-        .race(&groups.frontend(1, 13), &groups.frontend(2, 13))
-        .await;
+    groups.race(&groups.frontend(1), &groups.frontend(2)).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn below_level_13_a_router_orders_its_updates_without_latch_calls() {
+async fn a_router_without_a_map_orders_its_updates_without_latch_calls() {
     let groups = Arc::new(LatchingGroups::default());
-    let frontend = groups.frontend(1, 12);
+    let frontend = groups.frontend_with(1, Maps::default());
     groups.race(&frontend, &frontend).await;
     assert_eq!(groups.calls.load(Ordering::Relaxed), 0);
 }
@@ -122,7 +123,7 @@ async fn below_level_13_a_router_orders_its_updates_without_latch_calls() {
 #[tokio::test(start_paused = true)]
 async fn an_update_after_cancelled_ones_takes_only_its_read_and_its_write() {
     let groups = Arc::new(LatchingGroups::default());
-    let frontend = groups.frontend(1, 13);
+    let frontend = groups.frontend(1);
     for steps in 0..4 {
         let update = || groups.update(&frontend, 'c', 12, 100);
         let both = futures::future::join(update(), update());
@@ -137,7 +138,7 @@ async fn an_update_after_cancelled_ones_takes_only_its_read_and_its_write() {
 #[tokio::test(start_paused = true)]
 async fn an_update_that_is_refused_at_once_sends_no_latch_call() {
     let groups = Arc::new(LatchingGroups::default());
-    let frontend = groups.frontend(1, 13);
+    let frontend = groups.frontend(1);
     drop(frontend.update_of(&Bytes::from("key"), Instant::now() + 10 * STEP));
     sleep(STEP).await;
     assert_eq!(groups.calls.load(Ordering::Relaxed), 0);

@@ -10,11 +10,11 @@ use caucus_api::shard::{
 };
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{Failure, Groups, ProblemKind, ReplyBody, ReplyTo, RequestBody, WriteAction};
-use caucus_ring::{ClusterMap, FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::{Outcome, Router};
 use tokio::time::Instant;
 
-use crate::cancellations::router_with_map;
+use crate::cancellations::router;
 use crate::support::map;
 
 const REVISION: u64 = 77;
@@ -39,12 +39,9 @@ impl Groups for ScriptedGroups {
     fn progress(&self, _: SessionProgress) {}
 }
 
-fn start(level: FormatLevel, respond: fn(usize) -> ReplyBody) -> (Router, Arc<ScriptedGroups>) {
+fn start(respond: fn(usize) -> ReplyBody) -> (Router, Arc<ScriptedGroups>) {
     let groups = Arc::new(ScriptedGroups(respond, Mutex::default()));
-    let mut content = map(1).content().clone();
-    content.pending.level = level.number();
-    let map = Arc::new(ClusterMap::new(content).unwrap());
-    (router_with_map(groups.clone(), map, || 5), groups)
+    (router(groups.clone(), || ()), groups)
 }
 
 fn deadline() -> Instant {
@@ -54,6 +51,7 @@ fn deadline() -> Instant {
 fn succeeded() -> ReplyBody {
     ReplyBody::Outcome(shard::Outcome {
         revision: REVISION,
+        found_revision: REVISION,
         ..shard::Outcome::default()
     })
 }
@@ -88,14 +86,13 @@ fn attaches() -> (Write, shard::Txn) {
 #[tokio::test(start_paused = true)]
 async fn an_attach_outlasts_a_lagging_map() {
     let (write, txn) = attaches();
-    let (router, _) = start(FormatLevel::LATEST, |earlier| match earlier {
+    let (router, _) = start(|earlier| match earlier {
         ..20 => transacted(Some(ProblemKind::LeaseNotOpen)),
         _ => succeeded(),
     });
     router.write(write, None, deadline()).await.unwrap();
-    let (router, _) = start(FormatLevel::LATEST, |earlier| {
-        transacted((earlier < 20).then_some(ProblemKind::LeaseNotOpen))
-    });
+    let (router, _) =
+        start(|earlier| transacted((earlier < 20).then_some(ProblemKind::LeaseNotOpen)));
     let done = router.txn(txn, None, deadline()).await.unwrap().done;
     assert_eq!(done.problem, None);
 }
@@ -103,9 +100,7 @@ async fn an_attach_outlasts_a_lagging_map() {
 #[tokio::test(start_paused = true)]
 async fn an_attach_that_reaches_no_home_backs_off_and_fails_as_unavailable() {
     let (write, txn) = attaches();
-    let (router, groups) = start(FormatLevel::LATEST, |_| {
-        transacted(Some(ProblemKind::LeaseNotOpen))
-    });
+    let (router, groups) = start(|_| transacted(Some(ProblemKind::LeaseNotOpen)));
     let put_error = router.write(write, None, deadline()).await.unwrap_err();
     let txn_error = router.txn(txn, None, deadline()).await.unwrap_err();
     for error in [put_error, txn_error] {
@@ -117,11 +112,8 @@ async fn an_attach_that_reaches_no_home_backs_off_and_fails_as_unavailable() {
 }
 
 /// Revokes a lease, and returns the call and the mode of each attempt.
-async fn revocation_attempts(
-    level: FormatLevel,
-    respond: fn(usize) -> ReplyBody,
-) -> Vec<(Call, NoOpMode)> {
-    let (router, groups) = start(level, respond);
+async fn revocation_attempts(respond: fn(usize) -> ReplyBody) -> Vec<(Call, NoOpMode)> {
+    let (router, groups) = start(respond);
     assert_eq!(
         router.revoke(3, deadline()).await.unwrap(),
         Revision(REVISION)
@@ -134,7 +126,7 @@ async fn revocation_attempts(
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_attempts_of_a_revocation_share_a_request_id_from_level_14() {
+async fn the_attempts_of_a_revocation_share_a_request_id() {
     let respond = |earlier: usize| {
         let reason = "leadership was lost".to_owned();
         let unknown = earlier == 1;
@@ -143,18 +135,15 @@ async fn the_attempts_of_a_revocation_share_a_request_id_from_level_14() {
             _ => succeeded(),
         }
     };
-    let old = revocation_attempts(FormatLevel::Release0_5, respond).await;
-    assert_eq!(old, vec![(Call::Revoke(3), NoOpMode::Execute); 3]);
-
-    let new = revocation_attempts(FormatLevel::Release0_6, respond).await;
-    assert!(matches!(new[0].0, Call::RevokeChecked(lease) if lease.request.is_some()));
+    let attempts = revocation_attempts(respond).await;
+    assert!(matches!(attempts[0].0, Call::RevokeChecked(lease) if lease.request.is_some()));
     let modes = [NoOpMode::Skip, NoOpMode::Skip, NoOpMode::Execute];
-    assert_eq!(new, modes.map(|mode| (new[0].0.clone(), mode)));
+    assert_eq!(attempts, modes.map(|mode| (attempts[0].0.clone(), mode)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_revocation_replaces_a_stale_request_id() {
-    let attempts = revocation_attempts(FormatLevel::Release0_6, |earlier| match earlier {
+    let attempts = revocation_attempts(|earlier| match earlier {
         0 => ReplyBody::Error(Failure::Expired.into()),
         _ => succeeded(),
     });

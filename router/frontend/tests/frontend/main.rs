@@ -33,7 +33,7 @@ mod ownership;
 mod recipe_tasks;
 mod recovery_steps;
 mod redirects;
-mod schemas;
+mod reserved_field;
 mod serializable;
 mod service_checks;
 mod shared_watches;

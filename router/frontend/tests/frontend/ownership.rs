@@ -44,7 +44,7 @@ async fn a_revocation_spares_a_lease_granted_after_its_check() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retry_across_the_upgrade_to_level_13_is_applied_once() {
+async fn a_retry_matches_a_stored_fingerprint_with_or_without_its_user() {
     let node = InProcessNode::start(&Default::default()).await;
     let system = node.frontend.as_system();
     let write = Write {
@@ -52,20 +52,21 @@ async fn a_retry_across_the_upgrade_to_level_13_is_applied_once() {
         action: Some(WriteAction::Put(Put::default())),
         ..Write::default()
     };
-    for was_upgraded in [false, true] {
-        let name = |scope: &[u8], user: &str, is_upgraded: bool| {
-            let name = IdempotencyKey::new(&[scope], &[u8::from(was_upgraded)], &[]);
-            Some(name.with_user(user, is_upgraded))
+    // Earlier releases stored the fingerprint without the user.
+    for first_user in [None, Some("ann")] {
+        let name = |scope: &[u8], user: Option<&str>| {
+            let name = IdempotencyKey::new(&[scope], &[u8::from(first_user.is_some())], &[]);
+            Some(user.map_or(name, |user| name.with_user(user)))
         };
         let mut results = Vec::new();
-        for is_upgraded in [was_upgraded, !was_upgraded] {
-            let put = system.write(write.clone(), name(b"put", "ann", is_upgraded), deadline());
-            let grant = system.grant(None, 600, name(b"grant", "ann", is_upgraded), deadline());
+        for user in [first_user, Some("ann")] {
+            let put = system.write(write.clone(), name(b"put", user), deadline());
+            let grant = system.grant(None, 600, name(b"grant", user), deadline());
             results.push((put.await.unwrap().outcome.revision, grant.await.unwrap()));
         }
         assert_eq!(results[0], results[1]);
-        if was_upgraded {
-            let other = system.write(write.clone(), name(b"put", "bob", true), deadline());
+        if first_user.is_some() {
+            let other = system.write(write.clone(), name(b"put", Some("bob")), deadline());
             assert!(other.await.is_err_and(|it| it.reason == Reason::NameTaken));
         }
     }

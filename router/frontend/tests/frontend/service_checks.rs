@@ -224,7 +224,7 @@ async fn a_lasting_lack_of_slots_causes_no_writes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_index_of_earlier_levels_is_removed() {
+async fn the_index_of_earlier_releases_is_removed() {
     let node = InProcessNode::start(&Default::default()).await;
     let (system, key) = (
         node.frontend.as_system(),
@@ -236,4 +236,32 @@ async fn the_index_of_earlier_levels_is_removed() {
     sleep(SECOND).await;
     let found = system.get(key, false, Revision(0), deadline()).await;
     assert_eq!(found.unwrap().record, None);
+}
+
+/// Release 0.1.0 has stored no reason for a critical status, and a crash could leave an instance without an index entry.
+#[tokio::test(start_paused = true)]
+async fn the_instances_of_earlier_releases_are_checked_with_or_without_an_index_entry() {
+    let node = InProcessNode::start(&Default::default()).await;
+    let system = node.frontend.as_system();
+    let up = r#"{"address":"up","port":1,"ttl":6,"check":{"tcp":1,"interval":1,"timeout":1}}"#;
+    let down = up.replace("up", "down");
+    for (key, value) in [
+        ("/@service/web/i/indexed", up),
+        ("/@checks/all/web\0indexed", ""),
+        ("/@service/web/i/stopped", &down),
+        ("/@service/web/h/stopped", r#"{"status":"passing"}"#),
+        ("/@service/web/i/unindexed", up),
+    ] {
+        let put = Put {
+            value: value.to_owned().into(),
+            ..Put::default()
+        };
+        let txn = TxnBuilder::new().put(&Bytes::from(key), put);
+        system.execute(txn, None, deadline()).await.unwrap();
+    }
+    let probes = ScriptedProbes::start(&node);
+    sleep(10 * SECOND).await;
+    let passing = health(Status::Passing, "connected");
+    let expected = [passing.clone(), health(Status::Critical, "failed"), passing];
+    assert_eq!(probes.health("web").await, expected);
 }

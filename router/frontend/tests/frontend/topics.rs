@@ -1,12 +1,12 @@
-//! The requests that topics send to their group, for a topic in the layout of all releases and below format level 13.
+//! The requests that topics send to their group, for a topic in the layout of all releases.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::shard::{Answer, Item, List, Listed, Problem, Ranged, Record, Txn, TxnDone, Write};
+use caucus_api::shard::{Answer, Item, List, Listed, Ranged, Record, Txn, TxnDone, Write};
 use caucus_api::txn::{TxnBuilder, reads_only};
-use caucus_api::{Failure, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
+use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
 use caucus_frontend::Frontend;
 use caucus_node_client::AuthCache;
 use caucus_recipes::topics::{
@@ -29,7 +29,6 @@ struct CountedTopic {
     listed_keys: usize,
     listed_values: usize,
     writes: Vec<Txn>,
-    refuses_next_txn: bool,
     txns: usize,
     /// The number of the transaction that fails, counted from 1.
     failing_txn: usize,
@@ -140,10 +139,7 @@ impl CountedTopic {
             let answer = Some(TxnOpAnswer::Ranged(ranged));
             done.answers.push(Answer { answer });
         }
-        if std::mem::take(&mut self.refuses_next_txn) {
-            let kind = ProblemKind::TooManyBytes as i32;
-            done.problem = Some(Problem { operation: 0, kind });
-        } else if !reads_only(&txn) {
+        if !reads_only(&txn) {
             self.apply_trim(&txn);
             self.writes.push(txn);
         }
@@ -284,20 +280,6 @@ async fn a_policy_a_trim_and_a_new_consumer_compare_the_generation() {
         .iter()
         .map(|txn| txn.compares.starts_with(&guard.compares));
     assert_eq!(Vec::from_iter(guarded), [true; 3]);
-}
-
-#[tokio::test]
-async fn a_large_deletion_writes_no_tombstone_below_its_format_level() {
-    let (frontend, topic, deadline) = CountedTopic::start(1);
-    topic.lock().unwrap().refuses_next_txn = true;
-    topics::remove(&frontend, "t", deadline).await.unwrap();
-    let topic = topic.lock().unwrap();
-    let steps = topic.writes.iter().flat_map(|txn| &txn.then);
-    let removed = steps.map(|step| match &step.operation {
-        Some(TxnOp::Remove(remove)) => remove.span.clone().unwrap().start,
-        other => panic!("{other:?}"),
-    });
-    assert_eq!(Vec::from_iter(removed), ["/@topic/t/m/", "/@topic/t/"]);
 }
 
 #[tokio::test]

@@ -139,9 +139,6 @@ fn alarms_reject_writes_until_they_are_disarmed() {
     let audit = cluster.dir().join("audit.jsonl");
     let mut cluster = cluster.with(&format!("audit.file={}", audit.display()));
     cluster.up();
-    wait_until("the format level upgrade", LIMIT, || {
-        run_at(&cluster.endpoints(), "cluster upgrade").code == Some(0)
-    });
     new_store_has_a_size_and_a_hash(&cluster);
     let ours = run(async { transcript(node(&cluster, 1), node(&cluster, 2)).await });
     let rejected = "put: ResourceExhausted etcdserver: mvcc: database space exceeded";

@@ -111,7 +111,7 @@ fn move_leader_and_member_remove_work() {
     cluster.allow_exit(4, caucus_tests::exits::REMOVED);
     let urls = (1..=4).map(|node| format!("http://{}", cluster.address(node)));
     let endpoints = urls.collect::<Vec<_>>().join(",");
-    wait_until("the format level upgrade", LIMIT, || {
+    wait_until("a report from every node", LIMIT, || {
         let upgraded = process::run(&["cluster", "upgrade", "--endpoints", &endpoints]);
         upgraded.code == Some(0)
     });

@@ -240,7 +240,7 @@ impl KeyHistories {
         let mut truth = BTreeMap::new();
         for number in 0..2 * DIRECTORIES {
             let key = key(number);
-            let target = format!("{}/history?limit=1000", kv::path(&key));
+            let target = format!("{}?history&limit=1000", kv::path(&key));
             let answer = client
                 .request("GET", &target, &[], b"")
                 .expect("the node responds");

@@ -60,7 +60,7 @@ fn a_round_trip_of_failovers_keeps_retries_and_history() {
     }
 }
 
-/// One group's records exceed both a page and that group's share of the 100,000 records that level 13 copies.
+/// One group's records exceed both a page and that group's even share of 100,000 records.
 #[test]
 fn a_failover_to_another_ring_keeps_the_oldest_idempotency_key() {
     let [first, second] = ["cluster.groups=32", "cluster.vnodes=1024"].map(|setting| {

@@ -62,7 +62,7 @@ fn a_grpc_proxy_is_refused_at_once() {
             "{refused:?}"
         );
     }
-    // Release 0.4.0 follows this list.
+    // A proxy after the members of the cluster is accepted.
     let command = format!("follow etcd --wait --from {},{address}", etcd.urls());
     run(&cluster, &command).succeeds();
 }

@@ -125,7 +125,7 @@ fn refuses_parts_of_a_tree(cluster: &DevCluster, folder: &str) {
     ] {
         restore(options).fails(2, &["as a whole", "--prefix /@zk/main/"]);
     }
-    // The nodes reject it too, which covers the CLI of an earlier release.
+    // The nodes reject it too, which covers other clients of the API.
     let begin = serde_json::json!({ "above": 0, "prefix": "/@zk/main/b" });
     let begun = cluster.client(1).post("/v1/restore/begin", &begin);
     assert_eq!(begun.problem_code(), "invalid_request");

@@ -1,7 +1,5 @@
 //! `caucus import zookeeper --data-dir`, on the files of a real server.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 
 use caucus_tests::process::{Finished, run_at};
@@ -195,7 +193,7 @@ fn data_directories_are_imported() {
         let imported = import(&cluster, &options);
         let warning = "`sasl:kafka` is in the ACLs of 2 znodes, such as /early/sasl";
         imported.assert_stderr(0, &[warning, &format!("{compression} and ")]);
-        for unexpected in ["snapshot.0", "digest", "last record", "format level"] {
+        for unexpected in ["snapshot.0", "digest", "last record"] {
             assert!(!imported.stderr.contains(unexpected), "{imported:?}");
         }
         let summary = imported.json();
@@ -203,7 +201,6 @@ fn data_directories_are_imported() {
         assert_eq!(summary["left_out"], 2, "{summary}");
         check_and_delete(&cluster, &expected);
         if compression == "gz" {
-            warns_below_level_10(&dir);
             replays_separate_logs(&cluster, &dir, &expected);
         }
     }
@@ -249,54 +246,4 @@ fn replays_separate_logs(cluster: &DevCluster, dir: &TempDir, expected: &TreeCon
     imported.assert_stderr(0, &["using an older snapshot", "snapshot.0.gz and "]);
     assert!(!imported.stderr.contains("digest"), "{imported:?}");
     check_and_delete(cluster, expected);
-}
-
-/// Serves requests until the line `END`, as a node that rejects `zxids_up_to` with `code`. Returns the targets of the POSTs.
-fn serve_below_level_10(listener: &TcpListener, code: &str) -> Vec<String> {
-    let mut targets = Vec::new();
-    loop {
-        let mut stream = BufReader::new(listener.accept().expect("a connection").0);
-        let lines = stream.by_ref().lines().map_while(Result::ok);
-        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-        if head == ["END"] {
-            return targets;
-        }
-        let mut lengths = head
-            .iter()
-            .filter_map(|line| line.strip_prefix("content-length: "));
-        let length = lengths
-            .next()
-            .map_or(0, |text| text.parse().expect("a number"));
-        stream.read_exact(&mut vec![0; length]).expect("a body");
-        let target = head.first().and_then(|line| line.strip_prefix("POST "));
-        let (status, body) = match target {
-            Some(target) if target.contains("zxids_up_to") => (400, json!({ "code": code })),
-            Some(target) if target.starts_with("/v1/restore/state") => match code {
-                "mixed_versions" => (400, json!({ "code": code })),
-                _ => (404, json!({ "code": "not_found" })),
-            },
-            _ => (200, json!({ "revision": 1 })),
-        };
-        targets.extend(target.map(|target| target.replace(" HTTP/1.1", "")));
-        let headers = "content-type: application/problem+json\r\nconnection: close";
-        let response = format!("HTTP/1.1 {status} X\r\n{headers}\r\n\r\n{body}");
-        // A health probe may have closed its connection already.
-        _ = stream.get_mut().write_all(response.as_bytes());
-    }
-}
-
-/// The first code is that of an earlier release, and the second that of a cluster whose upgrade is not finalized.
-fn warns_below_level_10(dir: &TempDir) {
-    for code in ["unknown_query_parameter", "mixed_versions"] {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = listener.local_addr().expect("an address");
-        let url = format!("http://{address}");
-        let node = std::thread::spawn(move || serve_below_level_10(&listener, code));
-        let imported = run_at(&url, &format!("import zookeeper {}", data_dir(dir))[..]);
-        imported.assert_stderr(0, &["the order of their zxids is lost", "format level 12"]);
-        let mut end = TcpStream::connect(address).expect("a connection");
-        end.write_all(b"END\r\n\r\n").expect("failed to write");
-        let targets = node.join().expect("the node failed");
-        assert!(targets.iter().any(|it| it == "/v1/restore"), "{targets:?}");
-    }
 }

@@ -7,7 +7,6 @@ use caucus_api::shard::{Participant, Prepare, Put, RequestId, Write};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{RequestBody, WriteAction, znode};
 use caucus_cancellation::SETTLE;
-use caucus_ring::FormatLevel;
 use caucus_zookeeper_server::Server;
 use caucus_zookeeper_wire::jute::Jute as _;
 use caucus_zookeeper_wire::{
@@ -124,7 +123,6 @@ async fn prepare_undecided(node: &InProcessNode, key: &Bytes) {
 #[tokio::test(start_paused = true)]
 async fn a_session_advances_beside_an_undecided_transaction_on_other_keys() {
     let node = InProcessNode::start(&Default::default()).await;
-    assert!(node.frontend.supports(FormatLevel::Release0_6));
     let map = node.frontend.map().unwrap();
     let (_, group) = map.locate(&znode::root(&options().tree));
     let keys = (0..100).map(|number| Bytes::from(format!("/{number}/{number}")));
