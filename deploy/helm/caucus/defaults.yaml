@@ -4,7 +4,6 @@ clusterDomain: cluster.local
 image:
   repository: caucus
   tag: ""
-  legacyFallback: true
   pullPolicy: IfNotPresent
   pullSecrets: []
 replicaCount: 3

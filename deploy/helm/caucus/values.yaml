@@ -18,8 +18,6 @@ image:
   repository: caucus
   # Empty: the chart's appVersion.
   tag: ""
-  # Support a release before 0.4.0 if the tag does not rule it out. This requires bash in the image.
-  legacyFallback: true
   pullPolicy: IfNotPresent
   # Secrets with registry credentials, each as NAME or {name: NAME}.
   pullSecrets: []

@@ -12,8 +12,6 @@ import tomllib
 from collections.abc import Iterator
 from typing import Any
 
-from suites.helm.images import check_pinned_images
-
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 CHART = ROOT / "deploy/helm/caucus"
 VALUES = sorted((ROOT / "tests/suites/helm/values").glob("*.yaml"))
@@ -204,8 +202,7 @@ def main() -> int:
         return 0
     with tempfile.TemporaryDirectory() as directory:
         errors = [*check_plain_manifests(), *check_valid(helm, options.validator, pathlib.Path(directory))]
-    errors += [*check_settings(helm), *check_empty(helm), *check_pinned_images(lambda values: render(helm, values))]
-    errors += check_write_rate(helm)
+    errors += [*check_settings(helm), *check_empty(helm), *check_write_rate(helm)]
     for error in errors:
         print(f"chart: {error}", file=sys.stderr)
     return 1 if errors else 0

@@ -9,7 +9,6 @@ import os
 import pathlib
 import re
 import shlex
-import shutil
 import signal
 import subprocess
 import threading
@@ -22,9 +21,8 @@ from lib.pyharness.system import REQUEST_ERRORS, Failed, fetch
 from suites.helm.control_plane import ControlPlane
 from suites.helm.network import Sandbox
 
-# The programs that the hook scripts of release 0.1.0 use.
-IMAGE_PROGRAMS = ("bash", "getent", "mv", "rm", "sed", "sleep")
-PREVIOUS_TAG = "0.1.0"
+# The image of the previous release. Its version cannot serve as the tag, because the chart keeps it until the next release.
+PREVIOUS_TAG = "previous"
 POLL_S = 0.3
 RESTART_PAUSE_S = 2
 HOSTS_BYTES = 1 << 14
@@ -226,8 +224,6 @@ class Kubelet:
         for image, binary in (("current", caucus), ("previous", previous_caucus or caucus)):
             (directory / image).mkdir(parents=True)
             (directory / image / "caucus").symlink_to(binary)
-        for name in IMAGE_PROGRAMS:
-            (directory / "previous" / name).symlink_to(shutil.which(name) or name)
         (directory / "nsswitch.conf").write_text("hosts: files\n")
         (directory / "hosts").touch()
 

@@ -3,6 +3,7 @@
 import argparse
 import json
 import pathlib
+import re
 import subprocess
 import time
 import tomllib
@@ -19,8 +20,21 @@ VALUES = programs.ROOT / "tests/suites/helm/values"
 # The syntax of TOML, YAML, the shell, Kubernetes and Helm.
 AWKWARD_TEXT = "\"a' $(POD_NAME) $$ `b` \\n: #{{ c }} é"
 OUTAGE_S = 20
-# The first release with a chart, whose image has `PREVIOUS_TAG`.
-PREVIOUS_COMMIT = "633ed463"
+# The previous release, 0.6.0.
+PREVIOUS_COMMIT = "6aa7c0e0"
+
+
+def unpack_previous(release: Release) -> pathlib.Path:
+    """Returns a tree with the previous release's chart, manifests and test values. Their image has `PREVIOUS_TAG`."""
+    directory = release.kubelet.directory
+    archive = subprocess.run(["git", "-C", programs.ROOT, "archive", PREVIOUS_COMMIT, "deploy", "tests/suites/helm/values"],
+                             capture_output=True, check=False)
+    require(archive.returncode == 0, f"this part requires the commit {PREVIOUS_COMMIT}: {archive.stderr.decode()}")
+    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
+    for name, field in (("helm/caucus/Chart.yaml", "appVersion"), ("kubernetes/kustomization.yaml", "newTag")):
+        file = directory / "deploy" / name
+        file.write_text(re.sub(f"{field}: .*", f"{field}: {PREVIOUS_TAG}", file.read_text()))
+    return directory
 
 
 def install_secure(release: Release, chart: pathlib.Path = CHART, values: pathlib.Path = VALUES) -> None:
@@ -43,7 +57,7 @@ def install_secure(release: Release, chart: pathlib.Path = CHART, values: pathli
     require(len({node["zone"] for node in release.caucus("node", "list")}) == 3, "the nodes do not report their zones")
 
 
-def scaling(release: Release, _: argparse.Namespace) -> None:
+def scaling(release: Release) -> None:
     install_secure(release)
     initial = [release.pod(ordinal).process for ordinal in (1, 2, 3)]
     release.upgrade("--set", "replicaCount=5")
@@ -65,7 +79,7 @@ def scaling(release: Release, _: argparse.Namespace) -> None:
     release.wait("a backup", lambda: any(release.pod(1).volumes["backups"].rglob("*.sealed")))
 
 
-def interruption(release: Release, _: argparse.Namespace) -> None:
+def interruption(release: Release) -> None:
     """Helm gives up while its hook drains nodes. Then the whole cluster stops, and starts again from its volumes."""
     def interrupt_scale_down(count: int) -> None:
         release.upgrade("--set", f"replicaCount={count}", "--timeout", "1s", error="pre-upgrade")
@@ -90,7 +104,7 @@ def interruption(release: Release, _: argparse.Namespace) -> None:
     release.verify()
 
 
-def rollout(release: Release, _: argparse.Namespace) -> None:
+def rollout(release: Release) -> None:
     install_secure(release)
     release.refuse("unknown field `log.fromat`", "--set", "extraConfig.log.fromat=json")
     release.kubelet.create_secret("wrong", {"password": "wrong"})
@@ -118,10 +132,10 @@ def rollout(release: Release, _: argparse.Namespace) -> None:
     release.settle("the rest of that rollout", 3)
 
 
-def adoption(release: Release, options: argparse.Namespace) -> None:
+def adoption(release: Release) -> None:
     """The plain manifests become a release, which then enables TLS from its own secrets, and authentication."""
     kubelet = release.kubelet
-    release.run("kubectl", "apply", "-k", options.previous_manifests)
+    release.run("kubectl", "apply", "-k", unpack_previous(release) / "deploy/kubernetes")
     release.settle("the previous plain manifests", 3)
     release.writer.start()
     release.run("kubectl", "apply", "-k", programs.ROOT / "deploy/kubernetes")
@@ -129,11 +143,6 @@ def adoption(release: Release, options: argparse.Namespace) -> None:
     client_side = ["--server-side=false"] if "--server-side" in release.run("helm", "install", "--help") else []
     release.run("helm", "install", "caucus", CHART, "--take-ownership", *client_side, "--set", "rollout.minReadySeconds=1")
     release.settle("adoption by Helm", 3)
-    if options.previous_caucus:
-        release.upgrade("--set", f"image.tag={PREVIOUS_TAG}")
-        release.settle("a pinned earlier image", 3)
-        release.upgrade("--set", "image.tag=")
-        release.settle("the chart's own image", 3)
     pods = f"*.caucus-nodes.{kubelet.namespace}.svc"
     kubelet.issue("client", [pods, f"caucus.{kubelet.namespace}.svc"])
     kubelet.issue("peer", [pods])
@@ -149,34 +158,43 @@ def adoption(release: Release, options: argparse.Namespace) -> None:
     require(release.caucus("auth", "status")["enabled"], "authentication is disabled")
 
 
-def upgrade(release: Release, _: argparse.Namespace) -> None:
-    """A release of the previous chart moves to this chart, with its stored values and with its values files."""
+def upgrade(release: Release) -> None:
+    """A release of the previous chart moves to this chart, with its stored values, with its values files, and after a stop."""
     def settle(step: str, is_previous: bool = False) -> None:
         require(release.settle(step, 3) == {1: 1, 2: 2, 3: 3}, f"a node lost its ID in `{step}`")
         images = {pod.container["image"] for pod in release.servers()}
         require(all(image.endswith(f":{PREVIOUS_TAG}") == is_previous for image in images), f"`{step}` runs {images}")
         require(release.caucus("auth", "status")["enabled"], "authentication is disabled")
 
-    directory = release.kubelet.directory
-    archive = subprocess.run(["git", "-C", programs.ROOT, "archive", PREVIOUS_COMMIT, "deploy", "tests/bench/helm-values"],
-                             capture_output=True, check=False)
-    require(archive.returncode == 0, f"this part requires the commit {PREVIOUS_COMMIT}: {archive.stderr.decode()}")
-    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
-    chart, values = directory / "deploy/helm/caucus", directory / "tests/bench/helm-values"
-    validate(release, [chart / "values.yaml", *sorted(values.glob("*.yaml"))])
+    previous = unpack_previous(release)
+    chart, values = previous / "deploy/helm/caucus", previous / "tests/suites/helm/values"
+    # The upgrade step of the changelog.
+    (values / "defaults.yaml").write_text(re.sub(r" +legacyFallback: .*\n", "", (chart / "values.yaml").read_text()))
+    validate(release, sorted(values.glob("*.yaml")))
     install_secure(release, chart, values)
-    release.upgrade("--wait")
-    settle("upgrade with --reuse-values")
+    # `--reuse-values` would keep the defaults that this chart has removed.
+    stored = ("upgrade", "caucus", CHART, "--wait", "--reset-then-reuse-values")
+    release.run("helm", *stored)
+    settle("upgrade with the stored values")
     release.run("helm", "rollback", "caucus", "1")
     settle("rollback to the previous chart", is_previous=True)
-    files = ("--values", chart / "values.yaml", "--values", values / "secure.yaml")
+    files = ("--values", values / "defaults.yaml", "--values", values / "secure.yaml")
     release.run("helm", "upgrade", "caucus", CHART, "--wait", *files, "--set", f"image.tag={PREVIOUS_TAG}")
     settle("upgrade with the previous files and image", is_previous=True)
     release.run("helm", "upgrade", "caucus", CHART, "--wait", *files)
     settle("upgrade with the previous files")
+    release.upgrade("--wait", "--set", f"image.tag={PREVIOUS_TAG}")
+    settle("a pinned previous image", is_previous=True)
+    release.verify()
+    # The pre-upgrade hook recommends these steps for a cluster that has no rolling upgrade.
+    release.run("kubectl", "scale", "statefulset", "caucus", "--replicas=0")
+    release.wait("the pods to stop", lambda: not release.servers())
+    release.run("helm", *stored, "--set", "image.tag=")
+    settle("upgrade of all pods together")
+    release.verify()
 
 
-def argo(release: Release, _: argparse.Namespace) -> None:
+def argo(release: Release) -> None:
     """Without `lookup`, the pre-upgrade hook enforces the rules about the installed release."""
     release.kubelet.issue("peer", [f"*.caucus-nodes.{release.kubelet.namespace}.svc"])
     common = ("--set", "rollout.minReadySeconds=1,tls.peer.existingSecret=peer")
@@ -202,7 +220,7 @@ def validate(release: Release, files: list[pathlib.Path]) -> None:
         note(f"{values.name}: the API server accepts all {len(created.splitlines())} objects")
 
 
-def manifests(release: Release, _: argparse.Namespace) -> None:
+def manifests(release: Release) -> None:
     validate(release, sorted(VALUES.glob("*.yaml")))
 
 
@@ -217,7 +235,7 @@ def run_part(name: str, api: ControlPlane, options: argparse.Namespace, director
         api.request(f"/api/v1/namespaces/{name}", "PATCH",
                     {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}})
         release = Release(kubelet, options.helm, options.kubectl)
-        PARTS[name](release, options)
+        PARTS[name](release)
         if release.writer.is_alive():
             release.verify()
             release.uninstall()

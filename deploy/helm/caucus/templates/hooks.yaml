@@ -40,11 +40,6 @@ spec:
       containers:
         - name: {{ $job }}
           {{- include "caucus.container" . | nindent 10 }}
-          {{- if include "caucus.mayBeLegacy" . }}
-          {{- $variables := dict "STATEFULSET" $name "REPLICAS" (int .Values.replicaCount) "PREVIOUS_REPLICAS" $previous }}
-          {{- $_ := set $variables "CHECK_QUORUM" .Values.rollout.checkQuorum }}
-          command: {{ include "caucus.fallbackCommand" (list . $job $variables) }}
-          {{- end }}
           args:
             - hook
             - {{ $job }}

@@ -2,7 +2,6 @@
 {{- include "caucus.validate" . -}}
 {{- $name := include "caucus.name" . -}}
 {{- $secrets := include "caucus.secrets" . | fromYaml -}}
-{{- $mayBeLegacy := include "caucus.mayBeLegacy" . -}}
 {{- $backup := .Values.backup -}}
 {{- $podIndex := "metadata.labels['apps.kubernetes.io/pod-index']" -}}
 apiVersion: apps/v1
@@ -73,9 +72,6 @@ spec:
       initContainers:
         - name: prepare-volume
           {{- include "caucus.container" . | nindent 10 }}
-          {{- if $mayBeLegacy }}
-          command: {{ include "caucus.fallbackCommand" (list . "prepare-volume" (dict "INITIAL_PODS" (int .Values.replication))) }}
-          {{- end }}
           args: [hook, prepare-volume, --ordinal=$(POD_INDEX), --initial-pods={{ int .Values.replication }}, --timeout=3s]
           env:
             {{- include "caucus.podField" (list "POD_NAMESPACE" "metadata.namespace") | nindent 12 }}
@@ -94,9 +90,6 @@ spec:
       containers:
         - name: caucus
           {{- include "caucus.container" . | nindent 10 }}
-          {{- if $mayBeLegacy }}
-          command: {{ include "caucus.fallbackCommand" (list . "server" dict) }}
-          {{- end }}
           args: [server]
           env:
             {{- include "caucus.podField" (list "POD_NAME" "metadata.name") | nindent 12 }}
@@ -166,14 +159,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                {{- $wait := int .Values.rollout.quorumWaitSeconds }}
-                {{- $preStop := list "caucus" "hook" "pre-stop" (printf "--quorum-wait=%ds" $wait) "--timeout=5s" }}
-                {{- if $mayBeLegacy }}
-                {{- $script := include "caucus.fallbackScript" (list . "pre-stop" (dict "WAIT_SECONDS" $wait)) }}
-                command: {{ concat (list "bash" "-c" $script) $preStop | toRawJson }}
-                {{- else }}
-                command: [{{ join ", " $preStop }}]
-                {{- end }}
+                command: [caucus, hook, pre-stop, --quorum-wait={{ int .Values.rollout.quorumWaitSeconds }}s, --timeout=5s]
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
