@@ -5,6 +5,8 @@
 //! | `cluster` | starts `caucus dev`, kills and restarts nodes, and shuts the cluster down |
 //! | `process` | a child process: output, termination and exit code |
 //! | `exits` | fails a test in which a node exits unexpectedly |
+//! | `signals` | keeps children from inheriting ignored signals, as under `nohup` |
+//! | `parts` | runs the subtests that share a cluster |
 //! | `programs` | checks that external programs are installed |
 //! | `ports` | finds unused ports |
 //! | `corruption` | corrupts a block of an SST file |
@@ -47,12 +49,14 @@ pub mod layout;
 pub mod load;
 pub mod metrics;
 pub mod packages;
+pub mod parts;
 pub mod ports;
 pub mod process;
 pub mod programs;
 pub mod replicas;
 pub mod runbook;
 pub mod servers;
+mod signals;
 pub mod site;
 pub mod sources;
 pub mod strace;
@@ -78,16 +82,4 @@ pub fn report_skip(why: &str) {
     let test = thread.name().unwrap_or("a test");
     // The test harness would hide the output of `eprintln!`, because the test passes.
     let _ = writeln!(std::io::stderr(), "SKIPPED: {test}: {why}");
-}
-
-/// Runs the subtests that share a cluster in sequence. Prints each subtest's name as it starts, so that the output of a
-/// failed test identifies the subtest.
-#[macro_export]
-macro_rules! parts {
-    ($($part:expr),+ $(,)?) => {
-        $(
-            eprintln!("part: {}", stringify!($part));
-            $part;
-        )+
-    };
 }

@@ -121,6 +121,7 @@ pub fn wrapped_command(before: &[String], args: &[&str]) -> Command {
 
 /// Like `wrapped_command`, but runs the given binary.
 pub fn command_of(binary: &Path, before: &[String], args: &[&str]) -> Command {
+    crate::signals::reset_in_children();
     let mut command = match before.split_first() {
         Some((program, more)) => {
             let mut command = Command::new(program);

@@ -23,9 +23,7 @@ const SUPERVISED: &str =
 
 /// Returns a shell command, in which `$JOB` is a script that starts the workers between `before` and `after`.
 fn shell(cluster: &DevCluster, line: &str, before: &str, after: &str) -> Command {
-    // The test runner may ignore signals, and its children would inherit that.
-    let args = ["--default-signal", "sh", "-c", line];
-    let mut command = process::command_of(Path::new("env"), &[], &args);
+    let mut command = process::command_of(Path::new("sh"), &[], &["-c", line]);
     command
         .env("BINARY", process::caucus())
         .env("CAUCUS_ENDPOINTS", cluster.endpoints())

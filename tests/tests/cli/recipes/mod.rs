@@ -110,7 +110,9 @@ fn configuration_files(cluster: &DevCluster) {
     let file = cluster.dir().join("shop.properties");
     std::fs::write(&file, b"city=Z\xfcrich\n").expect("a file");
     let file = file.to_str().expect("a path");
-    json(cluster, &["config", "set", "files/shop", "--file", file]);
+    let latin1 = "--content-type=text/x-java-properties; charset=iso-8859-1";
+    let set = ["config", "set", "files/shop", "--file", file, latin1];
+    json(cluster, &set);
     let stored = json(cluster, "config get files/shop --serializable");
     assert_eq!(stored["value64"], "Y2l0eT1a/HJpY2gK");
 
@@ -228,10 +230,7 @@ fn a_command_ends_with_its_holder(cluster: &DevCluster) {
     let script =
         "ulimit -c 0; trap 'echo told; exit 9' HUP QUIT; echo $$; while :; do sleep 0.1; done";
     let start = |name: &str| {
-        // The test runner may ignore signals, as `nohup` does, and its children would inherit that.
-        let before = ["env", "--default-signal"].map(str::to_owned);
-        let args = ["lock", name, "--", "bash", "-c", script];
-        let mut command = process::wrapped_command(&before, &args);
+        let mut command = process::command(&["lock", name, "--", "bash", "-c", script]);
         command.env("CAUCUS_ENDPOINTS", cluster.endpoints());
         // Run in a background process group if there is a terminal. Signals from the keyboard are handled differently.
         command.process_group(0);

@@ -19,8 +19,9 @@ const CLOCK_TICK: Duration = Duration::from_millis(10);
 /// Runs the program that follows [`OPTION`], and returns its exit code as a shell reports it.
 pub(crate) fn run() -> io::Result<ExitCode> {
     set_child_subreaper(Some(getpid()))?;
-    let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL"]);
+    // A test must not inherit the signals that the runner ignores, as it does under `nohup`.
+    let mut command = Command::new("env");
+    command.args(["--default-signal", "setpriv", "--pdeathsig", "KILL"]);
     let test = Pid::from_child(&command.args(std::env::args_os().skip(2)).spawn()?);
     let status = loop {
         match wait(WaitOptions::empty())? {

@@ -129,6 +129,17 @@ fn a_failure_stops_no_other_test() {
 }
 
 #[test]
+fn tests_inherit_no_ignored_signal() {
+    let hang_up = "sh -c 'kill -HUP $$'; [ $? = 129 ]";
+    let variables = [
+        ("SETUP", "trap '' HUP"),
+        ("ONE", hang_up),
+        ("CLIENT", hang_up),
+    ];
+    run(SCHEDULE, &[], &variables).assert_ends(0, "Summary", "6 passed, 0 failed, 0 skipped");
+}
+
+#[test]
 fn a_skip_fails_only_in_strict_mode() {
     for variable in ["ONE", "CLIENT"] {
         let skip = (
