@@ -14,7 +14,7 @@ fn record_profile() {
     } else if has_development_settings() {
         println!(
             "cargo::error=a production build must not use the scripts' development settings: run deploy/local/build, or \
-             leave deploy/local/shell and delete the .cargo/config.toml that an earlier release wrote"
+             leave deploy/local/shell"
         );
     }
 }

@@ -67,11 +67,6 @@ if [ "${#caucus_packages[@]}" -gt 0 ]; then
     caucus_install "${caucus_packages[@]}" || exit
 fi
 
-# The scripts of releases up to 0.4.0 wrote their settings to this file, from which cargo applies them to every profile.
-if grep -qs '^# Written by deploy/local/.*, so that cargo by itself takes the same RocksDB\.$' .cargo/config.toml; then
-    rm .cargo/config.toml
-fi
-
 # The caller may have the settings of another profile, as in deploy/local/shell. Its own library or wrapper stays.
 [[ ${ROCKSDB_LIB_DIR:-} != */caucus/rocksdb-* ]] || unset ROCKSDB_LIB_DIR ROCKSDB_STATIC
 [[ ${RUSTC_WORKSPACE_WRAPPER:-} != */deploy/local/lib/rustc-wrapper.sh ]] || unset RUSTC_WORKSPACE_WRAPPER

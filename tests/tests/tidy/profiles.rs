@@ -157,32 +157,12 @@ fn development_settings_never_reach_a_production_build() {
     ] {
         let run = sandbox.run(&format!("unset ROCKSDB_LIB_DIR; deploy/local/{command}"));
         assert_eq!(run.succeeds().calls, calls, "{command}");
-        assert!(!sandbox.path(".cargo").exists(), "{command}");
     }
     let own_library = sandbox.run("deploy/local/build").succeeds();
     assert_eq!(own_library.calls, ["build --release: rocksdb"]);
 }
 
-#[test]
-fn the_scripts_remove_only_the_cargo_configuration_that_they_wrote() {
-    let sandbox = recording_machine();
-    let mark = |script| {
-        format!(
-            "# Written by deploy/local/{script}, so that cargo by itself takes the same RocksDB."
-        )
-    };
-    for (text, stays) in [
-        (mark("lib/setup.sh"), false),
-        (mark(".setup"), false),
-        ("[env]".to_owned(), true),
-    ] {
-        sandbox.script(".cargo/config.toml", &text);
-        sandbox.run("deploy/local/build").succeeds();
-        assert_eq!(sandbox.path(".cargo/config.toml").exists(), stays, "{text}");
-    }
-}
-
-/// Plain cargo receives these settings in `deploy/local/shell`, or from a configuration that no script has removed yet.
+/// Plain cargo receives these settings in `deploy/local/shell`.
 #[test]
 fn the_build_script_refuses_development_settings_in_a_production_build() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
