@@ -117,13 +117,19 @@ caucus_require_toolchains() {
     return 2
 }
 
-# Installs the prerequisites of the fast tier: no service, no browser and no further toolchain.
+# Installs the prerequisites of the fast tier. A package that only a few tests need belongs to the full tier.
 caucus_install_test_tools() {
-    local missing=() packages=()
+    local missing=()
     caucus_require_toolchains || return
-    # A real etcd and its clients are the reference of the compatibility tests.
-    command -v etcdctl >/dev/null || packages+=(etcd-client)
-    /usr/bin/python3 -c 'import etcd3' 2>/dev/null || packages+=(python3-etcd3)
+    # A real etcd and its client are the reference of the compatibility tests.
+    command -v etcdctl >/dev/null || caucus_install etcd-client || missing+=(etcdctl)
+    caucus_unpack etcd etcd-server || missing+=(etcd)
+    caucus_report_missing "${missing[@]}"
+}
+
+# Installs the small programs that the full tier and the long runs share.
+caucus_install_utilities() {
+    local packages=()
     # The DNS tests query directly and through a forwarding resolver. The package dnsmasq-base has no service.
     command -v dig >/dev/null || packages+=(bind9-dnsutils)
     PATH=$PATH:/usr/sbin command -v dnsmasq >/dev/null || packages+=(dnsmasq-base)
@@ -131,15 +137,15 @@ caucus_install_test_tools() {
     # The tests inject fsync failures and clock skew.
     command -v strace >/dev/null || packages+=(strace)
     compgen -G '/usr/lib/*/faketime/libfaketime.so.1' >/dev/null || packages+=(faketime)
-    caucus_install "${packages[@]}" || missing+=("${packages[*]}")
-    caucus_unpack etcd etcd-server || missing+=(etcd)
-    caucus_unpack promtool prometheus || missing+=(Prometheus)
-    caucus_report_missing "${missing[@]}"
+    caucus_install "${packages[@]}" || caucus_report_missing "${packages[*]}"
 }
 
 # Installs the further prerequisites of the full tier, and exports their locations.
 caucus_install_full_tools() {
     local missing=()
+    caucus_install_utilities || return
+    caucus_unpack promtool prometheus || missing+=(Prometheus)
+    /usr/bin/python3 -c 'import etcd3' 2>/dev/null || caucus_install python3-etcd3 || missing+=(python3-etcd3)
     caucus_install_go || missing+=(Go)
     caucus_install_zookeeper || missing+=(ZooKeeper)
     /usr/bin/python3 -c 'import kazoo' 2>/dev/null || caucus_install python3-kazoo || missing+=(kazoo)

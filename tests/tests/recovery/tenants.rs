@@ -108,7 +108,7 @@ fn recover_one_tenant(site: &Site) {
 
 #[test]
 fn the_guide_adds_confines_recovers_and_removes_tenants() {
-    if let Err(why) = programs::require(&[ETCDCTL]) {
+    if let Err(why) = programs::require(&[ETCDCTL, "openssl"]) {
         return report_skip(&why);
     }
     let site = Site::start_with_client_ca(3, "history.keep_seconds = 3600");

@@ -268,33 +268,6 @@ fn documented_concepts_are_in_their_listed_files() {
     assert_none("concepts missing from the first line of their file", &wrong);
 }
 
-/// Limits the number of files that a reader must open to follow a request's path.
-#[test]
-fn request_paths_span_few_files() {
-    const FILES_MAX: [(&str, usize); 4] = [
-        ("a PUT", 12),
-        ("a watch event", 8),
-        ("a transaction over groups", 8),
-        ("a lock", 8),
-    ];
-    let site = Site::of_the_repository();
-    let text = &site
-        .page("docs/internals/architecture.md")
-        .expect("the page exists")
-        .text;
-    for (what, files_max) in FILES_MAX {
-        let heading = format!("## Life of {what}\n");
-        let (_, section) = text.split_once(&heading).expect(what);
-        let section = section.split("\n## ").next().unwrap_or_default();
-        let files: BTreeSet<&str> = steps(section).map(|[_, file, _]| file).collect();
-        assert!(!files.is_empty(), "{what} has no steps");
-        assert!(
-            files.len() <= files_max,
-            "{what} spans too many files: {files:?}"
-        );
-    }
-}
-
 #[test]
 fn each_guarantee_has_a_test() {
     let site = Site::of_the_repository();

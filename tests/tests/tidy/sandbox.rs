@@ -7,18 +7,16 @@ use std::process::Command;
 use caucus_tests::sources;
 use tempfile::TempDir;
 
-const COPIED: &str = ".ci .python-version Cargo.toml deploy/local tests/tools/strict tests/suites/clients/go.mod tests/suites/clients/java";
+const COPIED: &str = ".ci .python-version Cargo.toml deploy/local";
 const UTILITIES: &str = "awk basename bash cat chmod cksum cp cut dirname env find flock grep head mkdir mktemp mv nproc \
                          paste realpath rm sed sha256sum sort tail timeout touch tr wc";
 
 /// A Debian machine with the build tools. `packages/NAME` marks an installed package, and `units/NAME` a systemd unit.
-const FAKES: [(&str, &str); 11] = [
+const FAKES: [(&str, &str); 9] = [
     ("id", "echo 0"),
     ("c++", "echo 16.2.0"),
-    ("javac", ""),
     ("curl", ""),
     ("python3", ""),
-    ("npm", ""),
     ("ldconfig", "echo libclang.so"),
     ("cargo", ""),
     (
@@ -29,16 +27,13 @@ const FAKES: [(&str, &str); 11] = [
         "apt-get",
         r#"if [ "$1" = download ]; then
             echo "download $3" >>"$HOME/calls"
-            case $3 in etcd-server) echo etcd ;; prometheus) echo promtool ;; esac >"$3.deb"
+            echo "${3%-server}" >"$3.deb"
         fi
         [ "$1" = install ] || exit 0
         for package in "${@:5}"; do
             echo "install $package" >>"$HOME/calls"
             touch "$HOME/packages/$package"
-            case $package in
-            krb5-kdc) touch "$HOME/units/krb5-kdc.service" ;;
-            golang-go) cp "$HOME/debian-go" "$HOME/bin/go" ;;
-            esac
+            [ "$package" != krb5-kdc ] || touch "$HOME/units/krb5-kdc.service"
         done"#,
     ),
     (

@@ -1,5 +1,5 @@
 //! A mixed workload: configuration, a lock, an election, a service registry, a topic and a lease are used concurrently
-//! for two minutes while random nodes are killed. Every guarantee is checked afterwards.
+//! while random nodes are killed. Every guarantee is checked afterwards.
 
 mod workers;
 
@@ -12,8 +12,8 @@ use caucus_tests::random::Random;
 use caucus_tests::wait::{Stopwatch, pause};
 use caucus_tests::{DevCluster, Options};
 
-/// The duration of the run.
-const RUN_TIME: Duration = Duration::from_secs(120);
+/// The duration of the run in the full tier. The fast tier runs a quarter of it.
+const RUN_TIME_S: u32 = 120;
 /// The time for which all nodes are up between two kills.
 const UPTIME: Duration = Duration::from_secs(3);
 /// The time for which a killed node stays down.
@@ -59,7 +59,7 @@ fn mixed_recipe_workload_survives_node_failures() {
     let keeper = begin(&over, any(0), workers::keep_a_lease);
     let kills = kill_at_random(&mut cluster);
     over.store(true, Ordering::Release);
-    assert!(kills >= 8, "only {kills} kills");
+    assert!(kills >= caucus_sample::count(8), "only {kills} kills");
 
     let mut any = workers::FailoverClient::of(&cluster);
     workers::check_configuration(&mut any, &join(publisher));
@@ -75,11 +75,12 @@ fn mixed_recipe_workload_survives_node_failures() {
 }
 
 /// Repeatedly kills and restarts a random node. Returns the number of kills.
-fn kill_at_random(cluster: &mut DevCluster) -> usize {
-    let mut random = Random::new(0x5eed_0f0d_a15a_daca);
+fn kill_at_random(cluster: &mut DevCluster) -> u32 {
+    let mut random = Random::nth(0x5eed_0f0d_a15a_daca, caucus_sample::seed().unwrap_or(0));
+    let run_time = Duration::from_secs(caucus_sample::count(RUN_TIME_S).into());
     let begun = Stopwatch::start();
     let mut kills = 0;
-    while begun.elapsed() < RUN_TIME {
+    while begun.elapsed() < run_time {
         wait_while_workers_run(UPTIME);
         let node = 1 + random.below(3) as u32;
         cluster.kill(node);

@@ -14,8 +14,17 @@ use crate::monitoring::Prometheus;
 const ROUTE: &str = "/v1/discovery/prometheus";
 
 #[test]
-fn prometheus_discovers_services_and_nodes() {
+fn targets_have_labels_and_require_permissions() {
     let cluster = &DevCluster::start(Options::nodes(1));
+    register_instances(cluster);
+    parts!(
+        labels_and_filters(cluster),
+        several_pages(cluster),
+        permissions(cluster),
+    );
+}
+
+fn register_instances(cluster: &DevCluster) {
     assert_eq!(cluster.client(1).get(ROUTE).done(), json!([]));
     let port = cluster.address(1).parse::<SocketAddr>().unwrap().port();
     let metadata = json!({"app.\"é": "a\"\n", "shard": 3, "nested": {}, "none": null});
@@ -32,12 +41,6 @@ fn prometheus_discovers_services_and_nodes() {
         json!({"status": "critical"}),
     );
     register(cluster, "url/a", "http://a.example/", json!({}));
-    parts!(
-        labels_and_filters(cluster),
-        several_pages(cluster),
-        permissions(cluster),
-        real_prometheus(cluster),
-    );
 }
 
 fn labels_and_filters(cluster: &DevCluster) {
@@ -134,10 +137,19 @@ fn permissions(cluster: &DevCluster) {
 }
 
 /// Both jobs select only the node of this test as their target.
-fn real_prometheus(cluster: &DevCluster) {
+#[test]
+fn a_real_prometheus_discovers_services_and_nodes() {
     if let Err(why) = programs::require(&["prometheus"]) {
         return report_skip(&why);
     }
+    let cluster = &DevCluster::start(Options::nodes(1));
+    register_instances(cluster);
+    enable_auth(cluster);
+    as_root(cluster, "role set scraper --read /@service/ --duty status");
+    as_root(
+        cluster,
+        "user set scraper --roles scraper --new-password pw",
+    );
     let jobs = ["service=web", "source=nodes"].map(|query| {
         json!({
             "job_name": query,
