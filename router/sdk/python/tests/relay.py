@@ -1,4 +1,4 @@
-"""An HTTP relay that makes a node look like release 0.5.0, or like a node without a quorum."""
+"""An HTTP relay that replaces the responses of a node, for example with those of a node without a quorum."""
 
 import contextlib
 from collections.abc import AsyncIterator, Callable
@@ -24,15 +24,6 @@ def unchanged(_: web.BaseRequest) -> None:
     return None
 
 
-def old_release(request: web.BaseRequest) -> web.Response | None:
-    query = request.query.keys()
-    if request.path.endswith("/maintenance"):
-        return problem(404, "not_found")
-    if query & {"registered", "consistency", "raw", "changes", "revision"} or query >= {"effective", "watch"}:
-        return problem(400, "unknown_query_parameter")
-    return None
-
-
 def outage(_: web.BaseRequest) -> web.Response:
     """A pause beyond the client's timeout fails a request at once."""
     return problem(503, "unavailable", retry_after=3600)
@@ -49,7 +40,7 @@ class Relay:
         self.after: Rule = unchanged
         """The rule that applies after the node has executed a request."""
         self.revision_excess = 0
-        """The amount by which the header `Caucus-Revision` exceeds the revision of a write, as it can in release 0.5.0."""
+        """The amount by which the header `Caucus-Revision` exceeds the revision of a write, as it seems to after a restore."""
         self.drops_keys = False
         """Whether requests lose their idempotency keys, which a cluster ignores during an alarm."""
         self.requests: list[str] = []

@@ -15,9 +15,8 @@ import caucus
 from caucus import AsyncClient, Client, ConfigState, _local_copy, live_config
 from caucus._local_copy import LocalCopy, Merged
 from cluster import HOST, TIMEOUT, Cluster
-from relay import Relay, Rule, old_release, outage, problem, unchanged, without_quorum
+from relay import Relay, Rule, outage, problem, unchanged, without_quorum
 
-releases = pytest.mark.parametrize("rule", [unchanged, old_release])
 FUTURE = Merged.of(1 << 40, [{"name": "size", "path": "saved/size", "value": "saved"}])
 
 
@@ -56,8 +55,7 @@ def run(node: Cluster, rule: Rule, test: Callable[[Application], Awaitable[None]
     asyncio.run(main())
 
 
-@releases
-def test_a_raw_read_returns_the_stored_bytes(node: Cluster, rule: Rule) -> None:
+def test_a_raw_read_returns_the_stored_bytes(node: Cluster) -> None:
     async def test(app: Application) -> None:
         config, path = app.client.config, f"{app.layer}/file"
         files = {"application/yaml": b"a: 1\r\n", "text/plain": b"", "image/png": b"\xff", "application/json": b'"a"'}
@@ -68,11 +66,10 @@ def test_a_raw_read_returns_the_stored_bytes(node: Cluster, rule: Rule) -> None:
         assert await config.get_raw(path, version=1) == b"a: 1\r\n"
         assert await config.get_raw(path) is None and await config.get_raw(path, version=deletion) is None
 
-    run(node, rule, test)
+    run(node, unchanged, test)
 
 
-@pytest.mark.parametrize("rule", [without_quorum, old_release])
-def test_serializable_reads_need_no_quorum_and_fall_back_at_an_old_node(node: Cluster, rule: Rule) -> None:
+def test_serializable_reads_need_no_quorum(node: Cluster) -> None:
     async def test(app: Application) -> None:
         config, services, layer, path = app.client.config, app.client.services, app.layer, f"{app.layer}/size"
         stale: dict[str, Any] = {"consistency": "serializable"}
@@ -88,7 +85,7 @@ def test_serializable_reads_need_no_quorum_and_fall_back_at_an_old_node(node: Cl
         async with config.watch(path, **stale) as updates, services.watch(layer, **stale) as lists:
             assert ((await updates.next()).entries[0].value, (await lists.next())[0].port) == (1, 80)
 
-    run(node, rule, test)
+    run(node, without_quorum, test)
 
 
 def test_invalid_arguments_fail_before_a_request(client: Client, tmp_path: Path) -> None:
@@ -114,8 +111,7 @@ def test_warnings_name_a_missing_slash_and_a_syntax_error(client: Client, caplog
     assert warning and "trailing slash" in warning and warning in caplog.text
 
 
-@releases
-def test_a_view_follows_its_layers(node: Cluster, rule: Rule) -> None:
+def test_a_view_follows_its_layers(node: Cluster) -> None:
     async def test(app: Application) -> None:
         config, base, top = app.operator.config, app.layer, f"{app.layer}-top"
         await config.put(f"{top}/size", 2)
@@ -134,7 +130,7 @@ def test_a_view_follows_its_layers(node: Cluster, rule: Rule) -> None:
                 await asyncio.sleep(0.02)
             assert await live.next() is live.state
 
-    run(node, rule, test)
+    run(node, unchanged, test)
 
 
 def test_a_view_starts_from_its_copy_and_catches_up(node: Cluster, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

@@ -1,4 +1,4 @@
-"""The ownership and the maintenance of a registration, with a current node and with one that behaves like release 0.5.0."""
+"""The ownership and the maintenance of a registration."""
 
 import asyncio
 import threading
@@ -14,9 +14,8 @@ import caucus
 from caucus import AsyncClient, AsyncRegistration, Client, HealthCheck, registrations
 from caucus._request import Request
 from cluster import HOST, TIMEOUT, Cluster, eventually
-from relay import Relay, Rule, old_release, outage, problem, unchanged
+from relay import Relay, Rule, outage, problem, unchanged
 
-releases = pytest.mark.parametrize("rule", [unchanged, old_release])
 kinds = pytest.mark.parametrize("is_checked", [False, True])
 
 
@@ -58,11 +57,11 @@ def refusing_maintenance(rule: Rule) -> Rule:
     return lambda request: rule(request) if request.path.endswith("/maintenance") else None
 
 
-def run(node: Cluster, rule: Rule, test: Callable[[Service], Awaitable[None]]) -> None:
+def run(node: Cluster, test: Callable[[Service], Awaitable[None]]) -> None:
     async def main() -> None:
         async with (
             asyncio.timeout(TIMEOUT),
-            Relay(node.endpoints[0], rule).serve() as relay,
+            Relay(node.endpoints[0]).serve() as relay,
             AsyncClient(relay.endpoint, timeout=TIMEOUT) as client,
             AsyncClient(node.endpoints, timeout=TIMEOUT) as rival,
         ):
@@ -71,9 +70,8 @@ def run(node: Cluster, rule: Rule, test: Callable[[Service], Awaitable[None]]) -
     asyncio.run(main())
 
 
-@releases
 @kinds
-def test_a_registration_reports_its_successor_and_never_changes_it(node: Cluster, rule: Rule, is_checked: bool) -> None:
+def test_a_registration_reports_its_successor_and_never_changes_it(node: Cluster, is_checked: bool) -> None:
     async def test(service: Service) -> None:
         old, superseded = await service.register(is_checked), asyncio.Event()
         old.on_superseded(superseded.set)
@@ -86,21 +84,19 @@ def test_a_registration_reports_its_successor_and_never_changes_it(node: Cluster
         await old.close()
         assert await service.shown("status") == ["passing"]
 
-    run(node, rule, test)
+    run(node, test)
 
 
-@releases
-def test_closing_keeps_an_unnoticed_successor(node: Cluster, rule: Rule) -> None:
+def test_closing_keeps_an_unnoticed_successor(node: Cluster) -> None:
     async def test(service: Service) -> None:
         async with service.client.services.register(service.name, "one", HOST, 80, ttl=600) as old:
             await service.replace()
         assert not old.is_superseded and await service.shown("port") == [81]
 
-    run(node, rule, test)
+    run(node, test)
 
 
-@releases
-def test_a_checked_instance_returns_after_its_removal_and_reads_only_itself(node: Cluster, rule: Rule) -> None:
+def test_a_checked_instance_returns_after_its_removal_and_reads_only_itself(node: Cluster) -> None:
     async def test(service: Service) -> None:
         async with await service.register(is_checked=True) as registration:
             await (await service.replace()).close()
@@ -112,7 +108,7 @@ def test_a_checked_instance_returns_after_its_removal_and_reads_only_itself(node
             await registration.set_status("passing")
         assert all(f"/{service.name}/one" in request for request in service.relay.requests)
 
-    run(node, rule, test)
+    run(node, test)
 
 
 @kinds
@@ -129,7 +125,7 @@ def test_maintenance_outlasts_heartbeats_and_a_removal(node: Cluster, is_checked
             with pytest.raises(ValueError, match="1024 bytes"):
                 await registration.set_maintenance("x" * 1025)
 
-    run(node, unchanged, test)
+    run(node, test)
 
 
 @kinds
@@ -151,7 +147,7 @@ def test_a_restored_maintenance_stays_the_operators(node: Cluster, is_checked: b
                 await successor.close()
                 await service.until("port", [80])
 
-    run(node, unchanged, test)
+    run(node, test)
 
 
 def test_a_maintenance_that_ends_under_a_successor_does_not_return(node: Cluster) -> None:
@@ -165,7 +161,7 @@ def test_a_maintenance_that_ends_under_a_successor_does_not_return(node: Cluster
             await service.until("port", [80])
             assert await service.shown("maintenance") == [None]
 
-    run(node, unchanged, test)
+    run(node, test)
 
 
 def test_an_instance_returns_even_if_it_may_not_restore_the_operators_maintenance(node: Cluster) -> None:
@@ -183,26 +179,7 @@ def test_an_instance_returns_even_if_it_may_not_restore_the_operators_maintenanc
             await service.operate("DELETE")
             await service.until("maintenance", [None])
 
-    run(node, unchanged, test)
-
-
-@kinds
-def test_an_old_cluster_emulates_maintenance_by_a_deregistration(node: Cluster, is_checked: bool) -> None:
-    async def test(service: Service) -> None:
-        async with await service.register(is_checked) as registration:
-            await registration.set_maintenance()
-            await registration.set_status("passing")
-            assert await service.shown("port") == []
-            # An old node rejects the field `maintenance` of a registration.
-            service.relay.rule = lambda request: (
-                problem(400, "malformed_json") if "If-None-Match" in request.headers else old_release(request)
-            )
-            await registration.set_maintenance("another reason")
-            service.relay.rule = old_release
-            await registration.end_maintenance()
-            assert await service.shown("port") == [80]
-
-    run(node, old_release, test)
+    run(node, test)
 
 
 def test_an_instance_returns_in_maintenance_with_one_request(node: Cluster) -> None:
@@ -214,7 +191,7 @@ def test_an_instance_returns_in_maintenance_with_one_request(node: Cluster) -> N
             await service.until("port", [80])
             assert await service.shown("maintenance") == ["draining"]
 
-    run(node, unchanged, test)
+    run(node, test)
 
 
 @pytest.mark.parametrize("is_response_lost", [False, True])
@@ -229,7 +206,7 @@ def test_a_later_request_completes_an_interrupted_change_of_the_maintenance(node
                 await registration.set_status("passing")
                 assert await service.shown("maintenance") == [reason]
 
-    run(node, unchanged, test)
+    run(node, test)
 
 
 @pytest.mark.parametrize("reason", [None, "draining"])
@@ -245,11 +222,10 @@ def test_a_refused_change_of_the_maintenance_does_not_block_the_heartbeats(node:
             assert await service.shown("maintenance") == [reason]
             assert await service.shown("status") == ["critical" if reason else "warning"]
 
-    run(node, unchanged, test)
+    run(node, test)
 
 
-@releases
-def test_a_registration_replaces_a_predecessor_that_a_restore_has_brought_back(node: Cluster, rule: Rule) -> None:
+def test_a_registration_replaces_a_predecessor_that_a_restore_has_brought_back(node: Cluster) -> None:
     async def test(service: Service) -> None:
         # With this excess, every other registration has a lower revision, as it does after a restore.
         service.relay.revision_excess = 1 << 40
@@ -259,7 +235,7 @@ def test_a_registration_replaces_a_predecessor_that_a_restore_has_brought_back(n
             await registration.set_status("warning")
             assert not registration.is_superseded and await service.shown("port") == [80]
 
-    run(node, rule, test)
+    run(node, test)
 
 
 @pytest.mark.parametrize("drops_keys", [False, True])
@@ -279,17 +255,7 @@ def test_a_registration_recognizes_its_own_repetition_after_a_lost_response(node
             assert await service.shown("status") == ["warning"]
         assert await service.shown("port") == []
 
-    run(node, unchanged, test)
-
-
-def test_an_upgraded_node_accepts_the_registration_of_an_old_one(node: Cluster) -> None:
-    async def test(service: Service) -> None:
-        service.relay.revision_excess = 3
-        async with await service.register(is_checked=False):
-            service.relay.rule, service.relay.revision_excess = unchanged, 0
-        assert await service.shown("port") == []
-
-    run(node, old_release, test)
+    run(node, test)
 
 
 def test_a_repeated_checked_registration_ends_the_polls_of_the_earlier_one(client: Client) -> None:
@@ -317,4 +283,4 @@ def test_weights_and_the_options_of_a_check_reach_the_cluster(node: Cluster) -> 
                 assert (await one._ownership.read(one._transport.send))["check"] == given | {"interval": 10, "timeout": 2}
                 assert await service.shown("weight") == [7]
 
-    run(node, unchanged, test)
+    run(node, test)

@@ -4,12 +4,8 @@ from caucus._request import Request
 from caucus.topics import _MessageSource
 
 
-async def no_offsets() -> range:
-    return range(0)
-
-
 def test_a_recreated_topic_resets_the_position() -> None:
-    source = _MessageSource(Request("GET", "/", {"from": 5}), no_offsets)
+    source = _MessageSource(Request("GET", "/", {"from": 5}))
     source.decode({"event": "gone", "from": 5, "first": 0, "generation": 9, "recreated": True})
     assert (source.last_id, source.request.query, source.request.headers) == (None, {"from": 0}, {"Caucus-Generation": "9"})
     event = {"event": "message", "value": 1, "content_type": "application/json", "time_ms": 0, "generation": 9}

@@ -60,7 +60,7 @@ def segment(name: Key) -> str:
 def is_safe_in_path(key: Key) -> bool:
     """Whether a key survives a proxy that decodes the path, merges slashes, or resolves dot segments.
 
-    With a decoded slash, the read of a missing key that ends in `/history` would return the history of another key.
+    With a decoded slash, a node of 0.6.0 would return the history of another key for a missing key that ends in `/history`.
     """
     return all(map(_PLAIN_SEGMENT.fullmatch, key_bytes(key).split(b"/"))) and not key_bytes(key).endswith(b"/history")
 
@@ -128,9 +128,3 @@ def read_value(fields: Fields) -> Any:
     if isinstance(value, str) and _essence(fields.get("content_type", JSON)) not in (JSON, _TEXT, _INTEGER):
         return value.encode()
     return value
-
-
-def read_bytes(fields: Fields) -> bytes:
-    """Returns the bytes of a value. A JSON value loses its formatting."""
-    value = read_value(fields)
-    return value_body(value, None)[0] if isinstance(value, bytes) or _essence(fields["content_type"]) == _TEXT else dump(value)

@@ -16,7 +16,7 @@ SILENCE_MAX = 5.0
 PROBE_TIMEOUT = 2.0
 PROBE_PAUSE = 1.0
 UNSUPPORTED_PAUSE = 10.0
-"""The pause after a node has responded that it sends no heartbeats."""
+"""The pause after an endpoint has responded that it sends no heartbeats."""
 
 
 class BlockingCall:
@@ -30,7 +30,7 @@ class BlockingCall:
         self._doublings = 0
         """The silent attempts in a row that had no heartbeat. Each doubles the limit, which also bounds `_abandoned`.
 
-        A node of an earlier release, or a proxy that buffers, is silent without a fault.
+        A proxy that buffers is silent without a fault.
         """
         self._avoids_pool = False
 
@@ -85,7 +85,7 @@ class BlockingCall:
     async def _await_support(self, base: str) -> None:
         """Returns when the endpoint confirms that it sends heartbeats.
 
-        Releases up to 0.5.0 send none, and each repetition of a wait would cost them writes.
+        A proxy can withhold them, and each needless repetition of a wait would cost writes.
         """
         while True:
             pause = PROBE_PAUSE

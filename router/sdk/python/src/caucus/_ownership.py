@@ -1,8 +1,6 @@
 """Requests that affect an instance only while one registration holds its ID."""
 
 import asyncio
-import math
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -17,8 +15,6 @@ Send = Callable[[Request], Awaitable[Fields]]
 BY_OPERATOR = "maintenance_by_operator"
 CONCURRENT_POLLS_MAX = 16
 """During an outage, the polls of many registrations must leave request slots for the application."""
-OLD_NODE_SECONDS = 60.0
-"""The time for which a client omits the parameter `registered` after a node before 0.6 has rejected it."""
 
 
 @dataclass
@@ -29,7 +25,6 @@ class Registrar:
     polls: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(CONCURRENT_POLLS_MAX))
     pollers: dict[str, Callable[[], None]] = field(default_factory=dict)
     """The function that stops the polling registration of each path."""
-    old_node_until: float = -math.inf
 
 
 class PredecessorError(NotFoundError):
@@ -65,7 +60,7 @@ class Ownership:
         """Returns the instance."""
         found = await send(Request("GET", self._path))
         was_unknown, self._is_outcome_unknown = self._is_outcome_unknown, False
-        # A node before 0.6 can return a revision above that of the instance.
+        # A restore can bring back an earlier registration.
         is_earlier = found["revision"] < self._revision
         is_alike = all(found[name] == self._body[name] for name in ("address", "port", "tags"))
         if found["revision"] != self._revision and not (is_alike and (is_earlier or was_unknown)):
@@ -83,30 +78,16 @@ class Ownership:
 
     async def send_heartbeat(self, health: Fields, send: Send) -> None:
         response = await self.write(Request("POST", f"{self._path}/heartbeat", json=health), send)
-        if response is not None:
-            self.maintenance = _maintenance_of(response)
+        self.maintenance = _maintenance_of(response)
 
-    async def write(self, request: Request, send: Send) -> Fields | None:
-        """Returns the response, or `None` if a read has replaced the condition `registered`."""
+    async def write(self, request: Request, send: Send) -> Fields:
+        """Sends a request under the condition `registered`."""
         if self._is_outcome_unknown or not self._revision:
             await self.read(send)
-        if time.monotonic() >= self._registrar.old_node_until:
-            try:
-                return await self._write_conditionally(request, send)
-            except ServerError as error:
-                if error.code != "unknown_query_parameter":
-                    raise
-                self._registrar.old_node_until = time.monotonic() + OLD_NODE_SECONDS
-        # An old node has no condition, so a successor can still register between these two requests.
-        await self.read(send)
-        await send(request)
-        return None
-
-    async def _write_conditionally(self, request: Request, send: Send) -> Fields:
         try:
             return await send(replace(request, query={"registered": self._revision}))
         except ConditionFailedError:
-            # The read corrects the revision that an old node has returned, or confirms the successor.
+            # The read adopts an earlier registration of this instance, or raises the error for a predecessor or a successor.
             await self.read(send)
             return await send(replace(request, query={"registered": self._revision}))
 

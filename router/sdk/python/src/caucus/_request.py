@@ -38,8 +38,6 @@ class Request:
     is_destructive: bool = False
     has_replaceable_key: bool = False
     """Whether the idempotency key selects the group, so that a new key can avoid an unavailable one."""
-    optional: tuple[str, ...] = ()
-    """The query parameters that a retry omits if a node of an earlier release rejects the query."""
     awaits_cluster: bool = True
     """Whether the option `wait_for_cluster` applies."""
 
@@ -67,9 +65,8 @@ class Request:
         return self.recorded()
 
     def with_consistency(self, consistency: Consistency | None) -> Self:
-        """A node before 0.6 reads services and configuration only linearizably, which also satisfies a serializable read."""
         if consistency == "serializable":
-            self.query["consistency"], self.optional = consistency, (*self.optional, "consistency")
+            self.query["consistency"] = consistency
         elif consistency not in (None, "linearizable"):
             raise ValueError(f"`consistency` must be 'linearizable' or 'serializable', not {consistency!r}")
         return self

@@ -215,9 +215,6 @@ class Transport:
             except CaucusError as error:
                 unknown = error if error.outcome == "unknown" else unknown
                 error.outcome = "unknown" if unknown else "not_applied"
-                if request.optional and isinstance(error, ServerError) and error.code == "unknown_query_parameter":
-                    request = replace(request, query=request.query | dict.fromkeys(request.optional), optional=())
-                    continue
                 if not error.transient:
                     raise
                 if request.has_replaceable_key and not unknown and _is_group_unavailable(error):

@@ -5,14 +5,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from caucus._arguments import checked_methods
-from caucus._encoding import JSON, Fields, present, read_bytes, value_fields
+from caucus._encoding import JSON, Fields, present, value_fields
 from caucus._http import Response
 from caucus._local_copy import LocalCopy
 from caucus._options import FilePath
 from caucus._request import Consistency, Request
 from caucus._transport import Api, unless_absent
 from caucus.config_entries import ConfigEntry, ConfigSource, ConfigUpdate, path_request, read_entry
-from caucus.errors import ServerError
 from caucus.live_config import AsyncLiveConfig
 from caucus.resources import opens
 from caucus.streams import AsyncListing, AsyncStream, open_stream
@@ -57,14 +56,7 @@ class AsyncConfig(Api):
     async def get_raw(self, path: str, *, version: int | None = None, consistency: Consistency | None = None) -> bytes | None:
         """Returns the stored bytes of the current value or of an earlier version, or `None` if no such value exists."""
         request = _value_request(path, consistency, version=version, raw=True)
-        try:
-            return await unless_absent(self._transport.receive(request, Response.read))
-        except ServerError as error:
-            if error.code != "unknown_query_parameter":
-                raise
-        # A node before 0.6 has no raw read.
-        found = await self._transport.find(_value_request(path, consistency, version=version))
-        return None if found is None or found.get("deleted") else read_bytes(found)
+        return await unless_absent(self._transport.receive(request, Response.read))
 
     async def put(
         self,
@@ -107,7 +99,6 @@ class AsyncConfig(Api):
     def items(self, prefix: str, *, page_size: int = 100, consistency: Consistency | None = None) -> AsyncListing[ConfigEntry]:
         """Lists the current values under a path."""
         request = path_request("GET", prefix.removesuffix("/") + "/", limit=page_size).with_consistency(consistency)
-        request.optional += ("revision",)
 
         def continuation(page: Fields) -> Fields | None:
             # After a failover, a serializable page could otherwise be older than the previous one.

@@ -12,9 +12,9 @@ from caucus._local_copy import LocalCopy, Merged
 from caucus._process import FORKED
 from caucus._request import Request
 from caucus._tasks import race
-from caucus._transport import Transport, backoff, log, overload_pause
-from caucus.config_entries import ConfigEntry, ConfigSource, path_request, read_entry
-from caucus.errors import AuthenticationError, CaucusError, ClosedError, PermissionDeniedError, ServerError, TLSError
+from caucus._transport import Transport, log
+from caucus.config_entries import ConfigEntry, read_entry
+from caucus.errors import AuthenticationError, CaucusError, ClosedError, PermissionDeniedError, TLSError
 from caucus.streams import AsyncStream, Source, connect, follow, read_items
 
 Origin = Literal["linearizable", "serializable", "local_copy"]
@@ -137,19 +137,14 @@ class AsyncLiveConfig(AsyncStream[ConfigState]):
     async def _read_linearizable(self, awaits_cluster: bool) -> Merged:
         """Prefers the first state of the watch, because a node reads one snapshot for all watches that start together."""
         self._source.request.awaits_cluster = awaits_cluster
-        try:
-            self._response = await connect(self._transport, self._source)
-        except ServerError as error:
-            if error.code != "unknown_query_parameter":
-                raise
-        else:
-            # The plain read reports a lasting failure, and has its own retries.
-            with suppress(CaucusError, TimeoutError):
-                async with asyncio.timeout(self._transport.timeout):
-                    while not (states := await read_items(self._transport, self._source, self._response)):
-                        pass
-                return states[0]
-            self._disconnect()
+        self._response = await connect(self._transport, self._source)
+        # The plain read reports a lasting failure, and has its own retries.
+        with suppress(CaucusError, TimeoutError):
+            async with asyncio.timeout(self._transport.timeout):
+                while not (states := await read_items(self._transport, self._source, self._response)):
+                    pass
+            return states[0]
+        self._disconnect()
         return _read_merged(await self._transport.send(replace(_request(self._layers), awaits_cluster=awaits_cluster)))
 
     async def _stay_current(self) -> None:
@@ -157,8 +152,9 @@ class AsyncLiveConfig(AsyncStream[ConfigState]):
 
     async def _follow_layers(self) -> None:
         while True:
+            response, self._response = self._response, None
             try:
-                await self._watch()
+                await follow(self._transport, self._source, self._receive, response)
             except ClosedError:
                 raise
             except CaucusError as error:
@@ -167,37 +163,6 @@ class AsyncLiveConfig(AsyncStream[ConfigState]):
                     self._error, self._has_failed = error, True
                     self._readable.set()
                 await asyncio.sleep(RETRY_PAUSE)
-
-    async def _watch(self) -> None:
-        response, self._response = self._response, None
-        try:
-            await follow(self._transport, self._source, self._receive, response)
-        except ServerError as error:
-            if error.code != "unknown_query_parameter":
-                raise
-        # A node before 0.6 watches only single layers.
-        changed = asyncio.Event()
-
-        async def notify(_: object) -> None:
-            changed.set()
-
-        sources = [ConfigSource(path_request("GET", f"{layer}/", watch=True)) for layer in self._layers]
-        await race(self._read_after(changed), *(follow(self._transport, source, notify) for source in sources))
-
-    async def _read_after(self, changed: asyncio.Event) -> None:
-        failures = 0
-        while await changed.wait():
-            changed.clear()
-            try:
-                await self._receive(_read_merged(await self._transport.send(_request(self._layers))))
-                failures = 0
-            except CaucusError as error:
-                if not error.transient:
-                    raise
-                log.warning("%s; retrying", error)
-                changed.set()
-                failures += 1
-                await asyncio.sleep(max(backoff(failures), overload_pause(error)))
 
     async def _receive(self, merged: Merged) -> None:
         self._received, self._error, self._has_failed = merged, None, False

@@ -21,8 +21,6 @@ POLL_INTERVALS = 3
 """The check intervals between two reads of a checked instance."""
 POLL_SECONDS_MAX = 30.0
 REASON_BYTES_MAX = 1024
-UNSUPPORTED = ("malformed_json", "mixed_versions")
-"""The errors of a registration with a maintenance that the cluster lacks. A node before 0.6 reports the first."""
 
 
 @checked_methods
@@ -52,8 +50,6 @@ class AsyncRegistration(AsyncResource):
         self._accepted = self._fallback = self._health
         self._pending: Fields | None = None
         """The maintenance that the application has requested and the cluster has not confirmed. An end has no fields."""
-        self._is_withdrawn = False
-        """Whether a deregistration stands in for maintenance, which the cluster does not support."""
         # A heartbeat with the previous status must not overtake a change of the status.
         self._sending = asyncio.Lock()
         # A deregistration must not overtake a repeated registration.
@@ -136,13 +132,11 @@ class AsyncRegistration(AsyncResource):
 
     async def _change_maintenance(self, requested: Fields) -> None:
         async with self._sending:
-            self._pending, self._is_withdrawn = requested, False
+            self._pending = requested
             await self._synchronize(self._transport.send, sends_heartbeat=not self._is_checked)
 
     async def _synchronize(self, send: Send, sends_heartbeat: bool) -> None:
         """Brings the instance into the state of this object. The caller holds `_sending`."""
-        if self._is_withdrawn:
-            return
         try:
             try:
                 await self._update(send, sends_heartbeat)
@@ -153,8 +147,7 @@ class AsyncRegistration(AsyncResource):
         except ConditionFailedError:
             self._report_successor()
         else:
-            if not self._is_withdrawn:
-                self._is_superseded = False
+            self._is_superseded = False
 
     def _desired_maintenance(self) -> Fields:
         """Returns the maintenance after the pending change. As in the server, a start does not replace an operator's."""
@@ -176,16 +169,12 @@ class AsyncRegistration(AsyncResource):
                 # The registration includes the maintenance, so that the instance is never discoverable in between.
                 await self._ownership.register_again(health | maintenance, replaces)
             except ServerError as error:
-                if maintenance.get(BY_OPERATOR) and error.code in (*UNSUPPORTED, "permission_denied"):
-                    # An operator cannot end the maintenance of an absent instance, which would thus never return.
-                    log.warning("registering %s without the operator's maintenance: %s", self._path, error)
-                    await self._ownership.register_again(health, replaces)
-                elif maintenance and error.code in UNSUPPORTED:
-                    self._is_withdrawn, self._pending = True, None
-                    return True
-                else:
+                if not (maintenance.get(BY_OPERATOR) and error.code == "permission_denied"):
                     self._abandon_refused_change(error)
                     raise
+                # An operator cannot end the maintenance of an absent instance, which would thus never return.
+                log.warning("registering %s without the operator's maintenance: %s", self._path, error)
+                await self._ownership.register_again(health, replaces)
         log.info("%s was absent, and is registered again", self._path)
         return True
 
@@ -197,8 +186,6 @@ class AsyncRegistration(AsyncResource):
                 self._abandon_refused_change(error)
                 raise
             self._ownership.maintenance, self._pending = self._desired_maintenance(), None
-        if self._is_withdrawn:
-            return
         if sends_heartbeat:
             await self._send_heartbeat(send)
         else:
@@ -207,15 +194,7 @@ class AsyncRegistration(AsyncResource):
     async def _send_maintenance(self, reason: str | None) -> None:
         path = f"{self._path}/maintenance"
         request = Request("DELETE", path) if reason is None else Request("PUT", path, json={"reason": reason})
-        try:
-            await self._ownership.write(request.recorded(), self._transport.send)
-        except ServerError as error:
-            if error.code not in ("not_found", "mixed_versions"):
-                raise
-            if reason is not None:
-                log.warning("the cluster does not support maintenance; deregistering %s until its maintenance ends", self._path)
-                await self._ownership.deregister()
-                self._is_withdrawn = True
+        await self._ownership.write(request.recorded(), self._transport.send)
 
     async def _send_heartbeat(self, send: Send) -> None:
         """Discards an invalid status, which would fail all later heartbeats. Any heartbeat can be the first to deliver it."""

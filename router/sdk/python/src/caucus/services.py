@@ -11,7 +11,6 @@ from caucus._encoding import Fields, present, segment
 from caucus._ownership import Registrar
 from caucus._request import Consistency, Request
 from caucus._transport import Api, Transport
-from caucus.errors import ServerError
 from caucus.registrations import AsyncRegistration, Status
 from caucus.resources import opens
 from caucus.streams import AsyncStream, StateSource, open_stream
@@ -58,12 +57,6 @@ class HealthCheck:
     """The consecutive successes that make a critical instance healthy."""
 
 
-def _check_fields(check: HealthCheck) -> Fields:
-    """Omits the defaults, because a node before 0.6 rejects the newer fields."""
-    defaults = asdict(HealthCheck())
-    return {name: value for name, value in asdict(check).items() if value != defaults[name] or name == "interval"}
-
-
 def _read_instances(message: Fields) -> list[Instance]:
     names = [field.name for field in fields(Instance)]
     return [Instance(**{name: found[name] for name in names if name in found}) for found in message["instances"]]
@@ -81,16 +74,7 @@ class _InstanceSource(StateSource[list[Instance]]):
         # Only the first list may be stale, because another node could take the stream back in time.
         self.request = replace(self.request, query=({} if self._previous else self.request.query) | {"changes": True})
 
-    async def skip_gap(self, error: ServerError) -> bool:
-        """Requests complete lists from a node before 0.6, which rejects `changes`."""
-        if error.code != "unknown_query_parameter" or not self.request.query:
-            return False
-        self.request = replace(self.request, query={})
-        return True
-
     def _apply(self, message: Fields) -> list[Instance]:
-        if not self.request.query:
-            return _read_instances(message)
         if message["event"] == "instances":
             self._known.clear()
         for removed in message.get("removed", ()):
@@ -125,8 +109,7 @@ class AsyncServices(Api):
         """Registers an instance until the registration is closed. The call supersedes another registration of the ID."""
         path = f"/v1/services/{segment(service)}/{segment(instance)}"
         body = present(address=address, port=port, tags=list(tags), metadata=metadata, critical_after=critical_after)
-        body |= {"ttl": ttl} if check is None else {"check": _check_fields(check)}
-        body |= {} if weight == 1 else {"weight": weight}
+        body |= {"weight": weight} | ({"ttl": ttl} if check is None else {"check": present(**asdict(check))})
         sent = _clock.now()
         done = await self._transport.send(Request("PUT", path, json=body).recorded())
         warnings, revision = done.get("warnings", ()), done.get("revision", 0)

@@ -1,7 +1,6 @@
 """Topics and their durable consumers."""
 
 import time
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
@@ -54,21 +53,10 @@ def _path(topic: str, consumer: str | None = None) -> str:
 
 
 class _MessageSource(Source[Message]):
-    def __init__(self, request: Request, offsets: Callable[[], Awaitable[range]]) -> None:
+    def __init__(self, request: Request) -> None:
         super().__init__(request)
-        self._offsets = offsets
         self._skipped = 0
         self._recreated = False
-
-    async def skip_gap(self, error: ServerError) -> bool:
-        """Releases up to 0.4.0 refuse a removed offset instead of sending `gone`."""
-        start = self.request.query.get("from") if self.last_id is None else self.last_id + 1
-        if error.code != "offset_gone" or not isinstance(start, int):
-            return False
-        first = (await self._offsets()).start
-        if first > start:
-            self._skipped, self.last_id = self._skipped + first - start, first - 1
-        return first > start
 
     def decode(self, message: Fields) -> list[Message]:
         if message.get("event") == "gone":
@@ -124,7 +112,7 @@ class AsyncTopics(Api):
         found = await self._transport.send(Request("GET", _path(topic)))
         query = {"from": found.get(start, start) if isinstance(start, str) else start, "key": key}
         request = Request("GET", f"{_path(topic)}/subscribe", query, headers=_headers(generation or found.get("generation")))
-        return await open_stream(self._transport, _MessageSource(request, lambda: self.offsets(topic)))
+        return await open_stream(self._transport, _MessageSource(request))
 
     async def _resolve(self, topic: str, start: Start) -> int | str:
         """Fixes the meaning of `next`, so that a repeated request skips no message."""
@@ -156,7 +144,7 @@ class AsyncTopics(Api):
     async def consume(self, topic: str, consumer: str) -> AsyncStream[Message]:
         """Streams the messages after the acknowledged offset of a consumer that is not shared."""
         request = Request("GET", f"{_path(topic, consumer)}/subscribe")
-        return await open_stream(self._transport, _MessageSource(request, lambda: self.offsets(topic)))
+        return await open_stream(self._transport, _MessageSource(request))
 
     async def fetch(
         self, topic: str, consumer: str, member: str, *, count: int = 1, visible: float = 30, wait: float = 0

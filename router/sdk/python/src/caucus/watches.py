@@ -9,9 +9,6 @@ from caucus._transport import Transport
 from caucus.records import Record, read_record
 from caucus.streams import Source
 
-PROGRESS_SECONDS = 10
-"""The heartbeats of releases up to 0.5.0 have no position, so an idle watch also needs progress notifications."""
-
 
 @dataclass(frozen=True)
 class Change:
@@ -40,7 +37,7 @@ class WatchSource(Source[WatchEvent]):
     """The initial state comes from a paged listing, which can continue on another node, unlike the server's `initial`."""
 
     def __init__(self, transport: Transport, query: Fields, last_id: int, listing: Fields | None) -> None:
-        super().__init__(Request("GET", "/v1/watch", query | {"progress": PROGRESS_SECONDS}), last_id)
+        super().__init__(Request("GET", "/v1/watch", query), last_id)
         self._transport = transport
         self._listing = listing
 
@@ -52,8 +49,7 @@ class WatchSource(Source[WatchEvent]):
         return WatchEvent("state" if self._listing else "synced", page["revision"], tuple(map(_read_change, page["items"])))
 
     def decode(self, message: Fields) -> list[WatchEvent]:
-        if message.get("event") in ("changes", "progress"):
-            self.last_id = max(self.last_id or 0, message["revision"])
         if message.get("event") != "changes":
             return []
+        self.last_id = max(self.last_id or 0, message["revision"])
         return [WatchEvent("changes", message["revision"], tuple(map(_read_change, message["changes"])))]
