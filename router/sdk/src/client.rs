@@ -225,8 +225,8 @@ impl Client {
             let left = || wait.saturating_sub(started.elapsed());
             let may_wait = !left().is_zero();
             immediate_requests += u32::from(!may_wait);
-            // Each request that replaces an abandoned one gets a new idempotency key. A frozen node of an earlier release
-            // removes the queue entry of its disconnected client when it resumes, even if that entry now holds the lock.
+            // A request that replaces an abandoned one gets a new idempotency key, so it shares no queue entry with an
+            // attempt that a frozen node may still execute.
             let limit = left().saturating_add(self.endpoints.timeout());
             let request = || {
                 let part = left().min(WAIT_MAX);

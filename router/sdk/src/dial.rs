@@ -12,7 +12,7 @@ use rustix::net::sockopt;
 use tokio::net::{TcpStream, lookup_host};
 
 /// With these TCP keepalive settings, an idle connection to a dead machine fails after 5 s. The settings serve streams, whose
-/// heartbeats are rare, and waits at releases up to 0.5.0, which have none.
+/// heartbeats are rare, and waits behind a proxy that withholds them.
 /// `TCP_USER_TIMEOUT` stays unset, because it would also end a connection to a live node that has stopped reading.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);

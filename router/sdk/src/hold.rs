@@ -149,7 +149,7 @@ async fn key_deleted(client: Client, key: String, token: u64, options: GuardOpti
 /// Notifies `changed` whenever the key may have changed.
 async fn monitor(client: &Client, key: &str, changed: &Notify) {
     let endpoints = client.endpoints();
-    // The program may need all the watches that a role allows. Nodes before 0.5.0 do not report whether a limit exists.
+    // The program may need all the watches that a role allows.
     let auth = Ask::new(Method::GET, "/v1/auth".to_owned());
     let auth = endpoints.send_for::<Auth>(&auth).await;
     if auth.is_ok_and(|auth| !auth.enabled || auth.unlimited_watches == Some(true)) {

@@ -10,6 +10,7 @@ pub fn is_altered_by_proxies(key: &str) -> bool {
     let is_special = |character: char| character.is_control() || "%\\;?#".contains(character);
     let is_removed = |segment: &str| matches!(segment, "" | "." | "..");
     let has_removed_segment = !key.is_empty() && key.split('/').any(is_removed);
+    // A node of 0.6.0 treats the suffix `/history` of an absent key as a route.
     has_removed_segment || key.contains(is_special) || key.ends_with("/history")
 }
 

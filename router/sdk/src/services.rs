@@ -40,8 +40,6 @@ pub use self::registration::{RegistrationState, ServiceRegistration};
 pub use self::watch::InstanceWatch;
 use crate::{Ask, Client, Error, encoded};
 
-/// The error code with which a node before 0.6 rejects `changes`, `consistency` and `registered`.
-const UNKNOWN_PARAMETER: &str = "unknown_query_parameter";
 const SERIALIZABLE: &str = "consistency=serializable";
 
 impl Client {
@@ -71,8 +69,7 @@ pub struct InstanceFilter {
 }
 
 impl ServiceClient {
-    /// Chooses the consistency of listings and watches. A serializable read needs no quorum, and may be stale. A node
-    /// before 0.6 serves a linearizable read instead.
+    /// Chooses the consistency of listings and watches. A serializable read needs no quorum, and may be stale.
     #[must_use]
     pub fn serializable(mut self, is_serializable: bool) -> ServiceClient {
         self.is_serializable = is_serializable;
@@ -146,7 +143,7 @@ impl ServiceClient {
     /// Watches the instances of a service. The watch connects at its first use.
     pub fn watch(&self, service: &str) -> InstanceWatch {
         let path = format!("{}/watch", service_path(service));
-        InstanceWatch::new(self.client.endpoints().clone(), path, self.is_serializable)
+        InstanceWatch::new(self.client.endpoints().clone(), &path, self.is_serializable)
     }
 
     async fn read<T: DeserializeOwned>(
@@ -154,19 +151,13 @@ impl ServiceClient {
         path: &str,
         mut parameters: Vec<String>,
     ) -> Result<T, Error> {
-        let request = |parameters: &[String]| match parameters {
-            [] => Ask::new(Method::GET, path.to_owned()),
-            _ => Ask::new(Method::GET, format!("{path}?{}", parameters.join("&"))),
-        };
-        let (endpoints, linearizable) = (self.client.endpoints(), request(&parameters));
         if self.is_serializable {
             parameters.push(SERIALIZABLE.to_owned());
-            match endpoints.send_for(&request(&parameters)).await {
-                Err(error) if error.code() == Some(UNKNOWN_PARAMETER) => {}
-                outcome => return outcome,
-            }
         }
-        endpoints.send_for(&linearizable).await
+        let separator = if parameters.is_empty() { "" } else { "?" };
+        let url = format!("{path}{separator}{}", parameters.join("&"));
+        let request = Ask::new(Method::GET, url);
+        self.client.endpoints().send_for(&request).await
     }
 }
 

@@ -435,12 +435,12 @@ async fn an_interrupted_revision_is_delivered_whole_and_once() {
 }
 
 #[tokio::test]
-async fn a_subscription_resumes_in_its_generation_and_reports_a_refused_offset() {
+async fn a_subscription_resumes_in_its_generation() {
+    let gone = "{\"event\":\"gone\",\"from\":5,\"first\":7,\"generation\":2}\n";
     let message = "{\"event\":\"message\",\"offset\":7,\"generation\":3}\n";
     let script = vec![
         response(200, r#"{"first":0,"next":5,"generation":2}"#),
-        response(410, r#"{"code":"offset_gone","retryable":false}"#),
-        response(200, r#"{"first":7,"next":8}"#),
+        response(200, gone),
         response(200, message),
     ];
     let node = NodeStub::start(200, script).await;
@@ -453,7 +453,8 @@ async fn a_subscription_resumes_in_its_generation_and_reports_a_refused_offset()
     }
     let heads = node.heads();
     assert!(heads[1].contains("from=5") && heads[1].contains("caucus-generation: 2"));
-    assert!(heads[4].contains("last-event-id: 7") && heads[4].contains("caucus-generation: 3"));
+    assert!(heads[2].contains("last-event-id: 6") && heads[2].contains("caucus-generation: 2"));
+    assert!(heads[3].contains("last-event-id: 7") && heads[3].contains("caucus-generation: 3"));
 }
 
 #[tokio::test]

@@ -13,9 +13,6 @@ use tokio::time::timeout;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::{Client, ResumingStream, encoded};
 
-/// The interval between progress notifications, in seconds.
-const PROGRESS_S: u64 = 60;
-
 /// A stream of key changes that delivers each revision once, in order and without gaps.
 #[derive(Debug)]
 pub struct Watch {
@@ -32,8 +29,7 @@ pub struct Watch {
 impl Watch {
     pub(crate) fn new(client: Client, prefix: &str, from: Option<u64>) -> Watch {
         let (endpoints, prefix) = (client.endpoints().clone(), encoded(prefix));
-        // The heartbeats of releases up to 0.5.0 have no position, so an idle watch also needs progress notifications.
-        let path = format!("/v1/watch?prefix={prefix}&progress={PROGRESS_S}");
+        let path = format!("/v1/watch?prefix={prefix}");
         let mut watch = Watch {
             stream: ResumingStream::new(endpoints.clone(), path, false).with_heartbeat_positions(),
             endpoints,
@@ -102,19 +98,16 @@ impl Watch {
         self.started().await?;
         loop {
             let (head, line) = self.stream.next_message().await?;
-            let ("changes" | "progress", Some(revision)) = (head.event.as_str(), head.revision)
-            else {
+            let ("changes", Some(revision)) = (head.event.as_str(), head.revision) else {
                 continue;
             };
             self.stream.resume_after(revision);
-            if head.event == "changes" {
-                return match serde_json::from_slice(&line) {
-                    Ok(message) => Ok((message, line)),
-                    Err(why) => Err(Error::unreadable(format!(
-                        "changes of revision {revision}: {why}"
-                    ))),
-                };
-            }
+            return match serde_json::from_slice(&line) {
+                Ok(message) => Ok((message, line)),
+                Err(why) => Err(Error::unreadable(format!(
+                    "changes of revision {revision}: {why}"
+                ))),
+            };
         }
     }
 }

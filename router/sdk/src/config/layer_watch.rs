@@ -4,13 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use caucus_http_types::config::{ConfigChange, ConfigChanges, ConfigSnapshot, ConfigValue};
-use futures::FutureExt as _;
-use futures::future::select_all;
 use hyper::Method;
 
-use super::store::{UNKNOWN_PARAMETER, prefix_url, refusal};
+use super::store::{prefix_url, refusal};
 use super::{ConfigOrigin, ConfigState, StoredValue};
-use crate::endpoints::none_if;
 use crate::{Ask, Endpoints, Error, ResumingStream, encoded};
 
 /// The limits of a state, which are those of a node's merged read.
@@ -33,12 +30,8 @@ impl LayerSource {
 
     /// Reads linearizably. `limit` sets the retry limit of a request.
     pub(super) async fn read(&self, limit: impl Fn(Ask) -> Ask) -> Result<ConfigState, Error> {
-        let request = |more: &str| limit(Ask::new(Method::GET, self.merged_url() + more));
-        let exact = self.endpoints.send_for(&request("&raw")).await;
-        let merged = match none_if(UNKNOWN_PARAMETER, exact)? {
-            Some(merged) => merged,
-            None => self.endpoints.send_for(&request("")).await?,
-        };
+        let request = limit(Ask::new(Method::GET, self.merged_url() + "&raw"));
+        let merged = self.endpoints.send_for(&request).await?;
         ConfigState::decode(merged, ConfigOrigin::Linearizable)
     }
 
@@ -48,10 +41,6 @@ impl LayerSource {
         let request = Ask::new(Method::GET, url).retry_rounds(1);
         let merged = self.endpoints.send_for(&request).await?;
         ConfigState::decode(merged, ConfigOrigin::Serializable)
-    }
-
-    fn stream(&self, url: String) -> ResumingStream {
-        ResumingStream::new(self.endpoints.clone(), url, false)
     }
 }
 
@@ -63,8 +52,6 @@ pub(super) struct LayerWatch {
     /// The connection of the last message, unless that message has completed a snapshot.
     snapshot_connection: Option<u64>,
     values: BTreeMap<String, Arc<StoredValue>>,
-    /// With releases up to 0.5.0: a watch of each layer, whose messages only trigger a read.
-    triggers: Vec<ResumingStream>,
 }
 
 impl LayerWatch {
@@ -74,36 +61,16 @@ impl LayerWatch {
             _ => source.merged_url() + "&watch&raw",
         };
         Ok(LayerWatch {
-            stream: source.stream(url),
+            stream: ResumingStream::new(source.endpoints.clone(), url, false),
             source: source.clone(),
             snapshot_connection: None,
             values: BTreeMap::new(),
-            triggers: Vec::new(),
         })
     }
 
     /// Returns the next state, and retries transient failures without a limit. After an error or a cancellation, the
     /// caller must replace the watch.
     pub(super) async fn next(&mut self) -> Result<ConfigState, Error> {
-        if self.triggers.is_empty() {
-            if let Some(state) = none_if(UNKNOWN_PARAMETER, self.next_streamed().await)? {
-                return Ok(state);
-            }
-            for layer in &self.source.layers {
-                let url = prefix_url(layer)? + "?watch";
-                self.triggers.push(self.source.stream(url));
-            }
-        }
-        let messages = self.triggers.iter_mut().map(|it| it.next_line().boxed());
-        select_all(messages).await.0?;
-        // One read covers all messages that have arrived.
-        for trigger in &mut self.triggers {
-            while trigger.next_line().now_or_never().transpose()?.is_some() {}
-        }
-        self.source.read(Ask::until_stream_closes).await
-    }
-
-    async fn next_streamed(&mut self) -> Result<ConfigState, Error> {
         loop {
             let (head, line) = self.stream.next_message().await?;
             let revision = match head.event.as_str() {

@@ -18,7 +18,7 @@ const EMBEDDED_TYPES: [&str; 2] = ["application/json", "application/vnd.caucus.i
 pub struct StoredValue {
     /// The whole path, with its namespace.
     pub path: String,
-    /// The stored bytes. Releases up to 0.5.0 omit the white space around a value of the type `application/json`.
+    /// The stored bytes.
     pub bytes: Bytes,
     /// The media type.
     pub content_type: String,

@@ -11,8 +11,6 @@ use super::{ConfigEdits, LayersRequest, RollbackOptions, StoredValue};
 use crate::endpoints::none_if;
 use crate::{Ask, Client, Error, Problem, encoded};
 
-/// The error with which an earlier release rejects a newer parameter.
-pub(super) const UNKNOWN_PARAMETER: &str = "unknown_query_parameter";
 /// The largest page that a node returns.
 const PAGE_MAX: usize = 1000;
 /// The number of times that a listing starts again because a compaction has passed its revision.
@@ -24,7 +22,7 @@ pub enum ConfigReadConsistency {
     /// A read reflects every completed publication, and requires a quorum.
     #[default]
     Linearizable,
-    /// A read requires no quorum, and may be stale. Releases up to 0.5.0 read linearizably instead.
+    /// A read requires no quorum, and may be stale.
     Serializable,
 }
 
@@ -70,7 +68,7 @@ impl ConfigStore {
     async fn value(&self, path: &str, version: Option<u64>) -> Result<Option<StoredValue>, Error> {
         let url = value_url(path)?;
         let selection = |version: Option<u64>| version.map(|it| format!("version={it}"));
-        let read = self.read::<ConfigValue>(&url, selection(version), Vec::new());
+        let read = self.read::<ConfigValue>(&url, selection(version));
         let found = none_if("key_not_found", read.await)?;
         let Some(found) = found.filter(|found| found.meta.deleted != Some(true)) else {
             return Ok(None);
@@ -79,11 +77,10 @@ impl ConfigStore {
         // The response has omitted the white space around embedded JSON.
         if is_embedded(&value.content_type) && value.meta.version.is_some() {
             let parameters = selection(value.meta.version).into_iter();
-            let parameters = parameters.chain(self.consistency_parameter());
-            let request = get(&url, parameters.chain(["raw".to_owned()]));
+            let request = self.read_request(&url, parameters.chain(["raw".to_owned()]));
             match self.client.endpoints().send(&request).await {
                 Ok(bytes) => value.bytes = bytes,
-                // The node lacks either the parameter or the version.
+                // The version may have been removed meanwhile, or a serializable read may have reached a node that lacks it.
                 Err(error) if !error.is_retryable() => {}
                 Err(error) => return Err(error),
             }
@@ -91,8 +88,7 @@ impl ConfigStore {
         Ok(Some(value))
     }
 
-    /// Returns all values under a prefix, in path order and at one revision. Releases up to 0.5.0 read each page of up to
-    /// 1,000 values at its own revision.
+    /// Returns all values under a prefix, in path order and at one revision.
     pub async fn list(&self, prefix: &str) -> Result<Vec<StoredValue>, Error> {
         let url = prefix_url(prefix)?;
         for _ in 0..RESTARTS_MAX {
@@ -106,15 +102,14 @@ impl ConfigStore {
     async fn list_once(&self, url: &str) -> Result<Vec<StoredValue>, Error> {
         let (mut values, mut revision) = (Vec::<StoredValue>::new(), 0);
         loop {
-            let mut parameters = vec![format!("limit={PAGE_MAX}")];
+            let mut parameters = vec!["raw".to_owned(), format!("limit={PAGE_MAX}")];
             parameters.extend(
                 values
                     .last()
                     .map(|it| format!("after={}", encoded(&it.path))),
             );
-            let mut newer = vec!["raw".to_owned()];
-            newer.extend((revision > 0).then(|| format!("revision={revision}")));
-            let page: ConfigValues = self.read(url, parameters, newer).await?;
+            parameters.extend((revision > 0).then(|| format!("revision={revision}")));
+            let page: ConfigValues = self.read(url, parameters).await?;
             let has_more = page.more && !page.entries.is_empty();
             revision = page.revision;
             for entry in page.entries {
@@ -133,7 +128,7 @@ impl ConfigStore {
             let before = versions.last().and_then(|oldest| oldest.version);
             let mut parameters = vec!["history".to_owned(), format!("limit={PAGE_MAX}")];
             parameters.extend(before.map(|before| format!("before={before}")));
-            let page = self.read::<ConfigHistory>(&url, parameters, Vec::new());
+            let page = self.read::<ConfigHistory>(&url, parameters);
             let page = none_if("key_not_found", page.await)?.unwrap_or_default();
             let has_more = page.more && !page.versions.is_empty();
             versions.extend(page.versions);
@@ -178,43 +173,33 @@ impl ConfigStore {
         LayersRequest::new(self.client.endpoints().clone(), layers.collect())
     }
 
-    fn consistency_parameter(&self) -> Option<String> {
+    /// Returns a read with the store's consistency.
+    fn read_request(&self, url: &str, parameters: impl IntoIterator<Item = String>) -> Ask {
+        let mut parameters = Vec::from_iter(parameters);
         match self.consistency {
-            ConfigReadConsistency::Linearizable => None,
-            ConfigReadConsistency::Serializable => Some("consistency=serializable".to_owned()),
+            ConfigReadConsistency::Linearizable => {}
+            ConfigReadConsistency::Serializable => {
+                parameters.push("consistency=serializable".to_owned());
+            }
         }
+        let separator = if parameters.is_empty() { "" } else { "?" };
+        let url = format!("{url}{separator}{}", parameters.join("&"));
+        Ask::new(Method::GET, url)
     }
 
-    /// Sends a read. An earlier release receives it again without the consistency and the `newer` parameters.
     async fn read<T: DeserializeOwned>(
         &self,
         url: &str,
-        parameters: impl IntoIterator<Item = String> + Clone,
-        mut newer: Vec<String>,
+        parameters: impl IntoIterator<Item = String>,
     ) -> Result<T, Error> {
-        let endpoints = self.client.endpoints();
-        newer.extend(self.consistency_parameter());
-        if !newer.is_empty() {
-            let request = get(url, parameters.clone().into_iter().chain(newer));
-            if let Some(read) = none_if(UNKNOWN_PARAMETER, endpoints.send_for(&request).await)? {
-                return Ok(read);
-            }
-        }
-        let request = get(url, parameters);
-        endpoints.send_for(&request).await
+        let request = self.read_request(url, parameters);
+        self.client.endpoints().send_for(&request).await
     }
 
     async fn write<T: DeserializeOwned>(&self, request: Ask) -> Result<T, Error> {
         let response = self.client.once_for_text(request).await?;
         self.client.endpoints().read(response.get().as_bytes())
     }
-}
-
-fn get(url: &str, parameters: impl IntoIterator<Item = String>) -> Ask {
-    let parameters: Vec<String> = parameters.into_iter().collect();
-    let separator = if parameters.is_empty() { "" } else { "?" };
-    let url = format!("{url}{separator}{}", parameters.join("&"));
-    Ask::new(Method::GET, url)
 }
 
 /// Returns a permanent error that the client has detected itself.

@@ -24,7 +24,7 @@ const ENVELOPE: &str = "application/vnd.caucus.envelope";
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_PAUSE: Duration = Duration::from_secs(1);
-/// The pause after a node has responded that it sends no heartbeats.
+/// The pause after an endpoint has responded that it sends no heartbeats.
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(10);
 
 /// The connection of an attempt, which closes when it is dropped.
@@ -42,8 +42,8 @@ pub(super) struct BlockingCall {
     current: AttemptConnection,
     /// A node removes the queue entry of a closed connection, so these stay open until a retry has claimed the entry.
     abandoned: Vec<AttemptConnection>,
-    /// The silent attempts in a row that had no heartbeat. Each doubles the limit, which also bounds `abandoned`: a node of an
-    /// earlier release, or a proxy that buffers, is silent without a fault.
+    /// The silent attempts in a row that had no heartbeat. Each doubles the limit, which also bounds `abandoned`: a proxy that
+    /// buffers is silent without a fault.
     doublings: u32,
     /// The pool's other connections may be silent too.
     avoids_pool: bool,
@@ -161,8 +161,8 @@ impl Endpoints {
         self.no_answer(index, format!("no heartbeat in {limit:?}"), false)
     }
 
-    /// Completes when `limit` has passed and the endpoint confirms that it sends heartbeats. Releases up to 0.5.0 send none,
-    /// and each repetition of a wait would cost them writes.
+    /// Completes when `limit` has passed and the endpoint confirms that it sends heartbeats. A proxy can withhold them,
+    /// and each needless repetition of a wait would cost writes.
     async fn missing_head(&self, index: usize, limit: Duration) {
         sleep(limit).await;
         loop {

@@ -10,7 +10,7 @@ use hyper::Method;
 use hyper::header::IF_NONE_MATCH;
 use serde::Serialize;
 
-use super::{UNKNOWN_PARAMETER, refusal};
+use super::refusal;
 use crate::endpoints::none_if;
 use crate::{Ask, Client, Error};
 
@@ -18,8 +18,6 @@ use crate::{Ask, Client, Error};
 pub(super) const ABSENT: &str = "instance_not_found";
 /// The error code for an ID that another registration holds.
 pub(super) const TAKEN: &str = "condition_failed";
-/// The error code for a cluster without maintenance mode.
-pub(super) const UNSUPPORTED: &str = "mixed_versions";
 
 /// A client for single requests about one instance. It does nothing in the background.
 #[derive(Debug, Clone)]
@@ -80,15 +78,8 @@ impl InstanceClient {
         endpoints.send_for(&request.repeatable()).await
     }
 
-    /// Omits the options that equal their default, because a node before 0.6 rejects them.
     fn registration(&self, instance: &ServiceRegister) -> Ask {
-        let mut body = instance.clone();
-        body.weight.take_if(|weight| *weight == 1);
-        if let Some(check) = &mut body.check {
-            check.failures.take_if(|count| *count == 1);
-            check.successes.take_if(|count| *count == 1);
-        }
-        put(self.path.clone(), &body).for_revision()
+        put(self.path.clone(), instance).for_revision()
     }
 
     async fn record_registration(&self, request: Ask) -> Result<u64, Error> {
@@ -112,15 +103,12 @@ impl InstanceClient {
             status: Some(status),
             note: note.to_owned(),
         };
-        let (endpoints, body) = (self.client.endpoints(), &body);
-        let send = |path| async move {
-            let request = Ask::post(path, body).repeatable();
-            match self.hedge_ttl {
-                Some(ttl) => endpoints.hedge(&request, ttl, |_| Ok(())).await,
-                None => endpoints.send(&request).await,
-            }
+        let endpoints = self.client.endpoints();
+        let request = Ask::post(self.write_url("/heartbeat"), &body).repeatable();
+        let response = match self.hedge_ttl {
+            Some(ttl) => endpoints.hedge(&request, ttl, |_| Ok(())).await?,
+            None => endpoints.send(&request).await?,
         };
-        let response = self.as_owner("/heartbeat", send).await?;
         match response.is_empty() {
             true => Ok(None),
             false => endpoints.read(&response).map(Some),
@@ -132,20 +120,18 @@ impl InstanceClient {
         let body = reason.map(|reason| ServiceMaintenance {
             reason: reason.to_owned(),
         });
-        let send = |path| {
-            self.record(match &body {
-                Some(body) => put(path, body),
-                None => Ask::new(Method::DELETE, path),
-            })
+        let url = self.write_url("/maintenance");
+        let request = match body {
+            Some(body) => put(url, &body),
+            None => Ask::new(Method::DELETE, url),
         };
-        let outcome = none_if("not_found", self.as_owner("/maintenance", send).await)?;
-        outcome.ok_or_else(|| refusal(UNSUPPORTED, "maintenance mode requires release 0.6"))
+        self.record(request).await
     }
 
     /// Deregisters the instance. An absent ID fails with `instance_not_found`.
     pub async fn deregister(&self) -> Result<(), Error> {
-        let send = |path| self.record(Ask::new(Method::DELETE, path));
-        match self.as_owner("", send).await {
+        let request = Ask::new(Method::DELETE, self.write_url(""));
+        match self.record(request).await {
             Err(error) if error.may_be_own_effect(ABSENT) => Ok(()),
             outcome => outcome,
         }
@@ -156,26 +142,13 @@ impl InstanceClient {
         self.client.once_for_text(request).await.map(drop)
     }
 
-    /// Sends a write under the condition of `registered`. A node before 0.6 has no such condition, so a read precedes the
-    /// write there. Such a node can return a revision above that of the registration, but below that of a successor.
-    async fn as_owner<T, F: Future<Output = Result<T, Error>>>(
-        &self,
-        suffix: &str,
-        send: impl Fn(String) -> F,
-    ) -> Result<T, Error> {
-        let path = format!("{}{suffix}", self.path);
-        if let Some(revision) = self.registered {
-            match send(format!("{path}?registered={revision}")).await {
-                Err(error) if error.code() == Some(UNKNOWN_PARAMETER) => {}
-                outcome => return outcome,
-            }
-            match self.get().await? {
-                None => return Err(refusal(ABSENT, "the instance is not registered")),
-                Some(found) if found.revision > revision => return Err(taken()),
-                Some(_) => {}
-            }
+    /// Returns the URL of a write, with the condition of `registered`.
+    fn write_url(&self, suffix: &str) -> String {
+        let path = &self.path;
+        match self.registered {
+            Some(revision) => format!("{path}{suffix}?registered={revision}"),
+            None => format!("{path}{suffix}"),
         }
-        send(path).await
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use caucus_http_types::services::{InstanceMaintenance, ServiceRegister, ServiceStatus};
 
-use super::instance::{ABSENT, InstanceClient, TAKEN, UNSUPPORTED};
+use super::instance::{ABSENT, InstanceClient, TAKEN};
 use crate::Error;
 use crate::endpoints::none_if;
 
@@ -12,8 +12,6 @@ const TTL_S_DEFAULT: i64 = 30;
 /// The bounds of the time between two reads of a checked instance, which otherwise follow the interval of its check.
 const READ_INTERVAL_S_MIN: u64 = 5;
 const READ_INTERVAL_S_MAX: u64 = 30;
-/// The errors that the maintenance of a registration can cause. A node before 0.6 reports its field as `malformed_json`.
-const MAINTENANCE_REFUSALS: [&str; 3] = ["permission_denied", "malformed_json", UNSUPPORTED];
 
 /// The registration that holds an ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -159,10 +157,9 @@ impl InstanceOwner {
         let maintenance = self.desired_maintenance();
         let restores_operators =
             self.revision.is_some() && maintenance.as_ref().is_some_and(is_by_operator);
-        let is_refusal = |code| MAINTENANCE_REFUSALS.contains(&code);
         match self.register_with(replaced, maintenance).await {
             // An operator cannot end the maintenance of an absent instance, which would thus never return.
-            Err(error) if restores_operators && error.code().is_some_and(is_refusal) => {
+            Err(error) if restores_operators && error.code() == Some("permission_denied") => {
                 tracing::warn!(%error, "the cluster refused to restore an operator's maintenance; registering without it");
                 self.register_with(replaced, None).await
             }

@@ -130,8 +130,8 @@ impl ServiceRegistration {
         self.update(|owner| owner.set_status(status, note)).await
     }
 
-    /// Starts maintenance with a reason, or ends it with `None`. The errors are those of [`set_status`](Self::set_status),
-    /// and `mixed_versions` until all nodes run release 0.6. A change that the cluster refuses is not repeated.
+    /// Starts maintenance with a reason, or ends it with `None`. The errors are those of [`set_status`](Self::set_status).
+    /// A change that the cluster refuses is not repeated.
     ///
     /// A reason does not replace an operator's maintenance, but `None` ends that too.
     pub async fn set_maintenance(&self, reason: Option<&str>) -> Result<(), Error> {

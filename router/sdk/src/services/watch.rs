@@ -7,22 +7,20 @@ use caucus_http_types::services::{Instance, InstanceChanges, InstanceSnapshot, S
 use serde::de::DeserializeOwned;
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::{SERIALIZABLE, UNKNOWN_PARAMETER};
+use super::SERIALIZABLE;
 use crate::{Endpoints, Error, ResumingStream};
 
 /// A watch of one service. It retries transient failures without a time limit, and may then repeat a list.
 #[derive(Debug)]
 pub struct InstanceWatch {
     stream: ResumingStream,
-    /// The stream for a node before 0.6, which sends only complete and linearizable lists.
-    fallback: Option<ResumingStream>,
     known: InstancesById,
 }
 
 impl InstanceWatch {
     pub(super) fn new(
         endpoints: Arc<Endpoints>,
-        path: String,
+        path: &str,
         is_serializable: bool,
     ) -> InstanceWatch {
         let changes = match is_serializable {
@@ -30,8 +28,7 @@ impl InstanceWatch {
             false => format!("{path}?changes"),
         };
         InstanceWatch {
-            stream: ResumingStream::new(endpoints.clone(), changes, false),
-            fallback: Some(ResumingStream::new(endpoints, path, false)),
+            stream: ResumingStream::new(endpoints, changes, false),
             known: InstancesById::default(),
         }
     }
@@ -51,18 +48,11 @@ impl InstanceWatch {
 
     async fn advance(&mut self) -> Result<(), Error> {
         loop {
-            match self.stream.next_message().await {
-                // Some nodes accept metadata without validating its encoding.
-                Ok((head, line)) => {
-                    let message = String::from_utf8_lossy(&line);
-                    if self.known.apply(&head.event, &message)? {
-                        return Ok(());
-                    }
-                }
-                Err(error) => {
-                    let is_old_node = error.code() == Some(UNKNOWN_PARAMETER);
-                    self.stream = self.fallback.take_if(|_| is_old_node).ok_or(error)?;
-                }
+            let (head, line) = self.stream.next_message().await?;
+            // Some nodes accept metadata without validating its encoding.
+            let message = String::from_utf8_lossy(&line);
+            if self.known.apply(&head.event, &message)? {
+                return Ok(());
             }
         }
     }
