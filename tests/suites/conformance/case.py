@@ -46,16 +46,12 @@ class Scenario:
     endpoints: int | None = None
     # The clients that make the scenario's promise.
     clients: tuple[str, ...] = tuple(CLIENTS)
-    # Releases up to 0.5.0 send no heartbeats during a wait.
-    needs_heartbeats: bool = False
 
     def supports(self, client: str) -> bool:
         return client in self.clients and all(operation in CLIENTS[client].OPERATIONS for operation in self.operations)
 
-    def is_sent_once(self, client: str, is_old_server: bool) -> bool:
-        program = CLIENTS[client]
-        sent_once = {*program.SENT_ONCE, *(program.SENT_ONCE_TO_OLD_SERVER if is_old_server else ())}
-        return not sent_once.isdisjoint(self.operations)
+    def is_sent_once(self, client: str) -> bool:
+        return any(operation in CLIENTS[client].SENT_ONCE for operation in self.operations)
 
 
 class Case:
@@ -80,7 +76,7 @@ class Case:
     @property
     def may_fail(self) -> bool:
         """Whether the program may receive an error. A client that retries must hide each fault that ends within its timeout."""
-        is_final = self.fault not in ("none", SILENCE) and self.scenario.is_sent_once(self.client, self.options.old_server)
+        is_final = self.fault not in ("none", SILENCE) and self.scenario.is_sent_once(self.client)
         return is_final or self.fault in ("stall-response", *QUORUM_LOSS_S)
 
     @property

@@ -55,8 +55,8 @@ class Proxy:
         self.is_connected = True
         self.streaming = asyncio.Event()
         self.heartbeat = asyncio.Event()
-        # The requests whose routes match this pattern reach a node that sends no heartbeats, like one of release 0.5.0.
-        self.old_routes: str | None = None
+        # The requests whose routes match this pattern lose the header that requests heartbeats.
+        self.silent_routes: str | None = None
         self._silenced: set[asyncio.StreamWriter] = set()
         # Runs between each successful write and its response.
         self.after_write: Callable[[], Awaitable[None]] | None = None
@@ -150,7 +150,7 @@ class Proxy:
         route, other = route_of(request), (node + 1) % len(self.nodes)
         fault, copy = self._fault_at(route, False), None
         self.last_requests[route.rpartition("/")[2]] = request
-        if self.old_routes is not None and re.search(self.old_routes, route):
+        if self.silent_routes is not None and re.search(self.silent_routes, route):
             request.headers.pop("caucus-heartbeats", None)
         match fault:
             case "lose-request":

@@ -48,7 +48,7 @@ class Suite:
         asyncio.get_running_loop().set_default_executor(concurrent.futures.ThreadPoolExecutor(THREADS_MAX))
         await await_service(self.cluster.endpoints)
         pairs = [(SCENARIOS[name], client) for name in self.options.scenarios for client in self.options.clients
-                 if SCENARIOS[name].supports(client) and not (self.options.old_server and SCENARIOS[name].needs_heartbeats)]
+                 if SCENARIOS[name].supports(client)]
         ordinary = [pair for pair in pairs if not pair[0].compacts]
         began = time.monotonic()
         await self.run_message_faults(ordinary)
@@ -59,9 +59,7 @@ class Suite:
         await self.run_message_faults([pair for pair in pairs if pair[0].compacts])
 
     def applies(self, scenario: Scenario, client: str, fault: str) -> bool:
-        if fault.startswith("repeat") and scenario.is_sent_once(client, self.options.old_server):
-            return False
-        if fault == SILENCE and self.options.old_server:
+        if fault.startswith("repeat") and scenario.is_sent_once(client):
             return False
         return fault in self.options.faults and fault in (scenario.faults or FAULTS)
 

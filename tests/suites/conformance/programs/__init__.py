@@ -26,8 +26,6 @@ class ClientError(Exception):
 
 class Program(abc.ABC):
     OPERATIONS: ClassVar[Collection[str]]
-    # The writes that neither the client nor the proxy repeats if the server does not report `Caucus-Idempotency`.
-    SENT_ONCE_TO_OLD_SERVER: ClassVar[Collection[str]] = ()
     # The writes that are never repeated, because they have no idempotency key.
     SENT_ONCE: ClassVar[Collection[str]] = ()
 

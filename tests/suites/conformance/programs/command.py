@@ -125,8 +125,7 @@ async def output_of(child: Child, success: int | None) -> bytes:
 
 class CommandProgram(Program):
     OPERATIONS = (*COMMANDS, "stream.next", "lock.is_held", "lock.wait_lost", "lock.close", "program.close")
-    # router/sdk/README.md gives the reasons.
-    SENT_ONCE_TO_OLD_SERVER = ("transact_without_key", "delete_prefix", "topics.delete")
+    # router/sdk/README.md gives the reason.
     SENT_ONCE = ("leases.revoke",)
     instance = ""
     floods = False

@@ -58,7 +58,6 @@ RESULTS: dict[str, Callable[[Any], Any]] = {
 
 class AsyncioProgram(Program):
     OPERATIONS = (*RESULTS, "watch_initial", "stream.next")
-    SENT_ONCE_TO_OLD_SERVER = ("topics.delete", "topics.delete_consumer", "topics.seek")
     CLASS = "AsyncClient"
 
     def __init__(self, options: argparse.Namespace, urls: list[str]) -> None:

@@ -56,11 +56,9 @@ async def watch_layers(case: Case) -> None:
 SCENARIOS = [dataclasses.replace(scenario, name=f"python-{scenario.name}", clients=CLIENTS) for scenario in (
     Scenario("absent-instance", (REGISTER[0], "registration.close"), absent_id),
     Scenario("superseded-instance", (REGISTER[0], "registration.is_superseded", "registration.close"), successor),
-    # Maintenance mode requires the same release as the heartbeats of a wait.
     dataclasses.replace(write(MAINTENANCE, None, INSTANCES, [[1, "critical"]], overwrite=[f"DELETE {INSTANCE}/maintenance"],
-                              opening=REGISTER), name="maintenance", routes="maintenance", needs_heartbeats=True),
-    Scenario("end-maintenance", (REGISTER[0], "registration.end_maintenance"), end_maintenance, routes="maintenance",
-             needs_heartbeats=True),
+                              opening=REGISTER), name="maintenance", routes="maintenance"),
+    Scenario("end-maintenance", (REGISTER[0], "registration.end_maintenance"), end_maintenance, routes="maintenance"),
     dataclasses.replace(read(call("config.get_raw", "NAME/a"), "2", VERSIONS), name="raw-value"),
     Scenario("layers", ("config.watch_effective", "stream.next"), watch_layers),
 )]

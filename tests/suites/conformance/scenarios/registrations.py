@@ -64,8 +64,7 @@ SCENARIOS = [
     read(call("services.is_listed", "NAME"), True, [REGISTER_RIVAL]),
     write(IF_ABSENT, None, INSTANCES, [[1, "passing"]], overwrite=[f"DELETE {INSTANCE}"]),
     refused(IF_ABSENT, "condition_failed", [REGISTER_RIVAL]),
-    # Maintenance mode requires the same release as the heartbeats of a wait.
     dataclasses.replace(write(call("registration.set_maintenance", "upgrade"), None, INSTANCES, [[1, "critical"]],
                               overwrite=[f"DELETE {INSTANCE}/maintenance"], opening=REGISTER),
-                        name="instance-maintenance", routes="maintenance", clients=("rust", "cli"), needs_heartbeats=True),
+                        name="instance-maintenance", routes="maintenance", clients=("rust", "cli")),
 ]

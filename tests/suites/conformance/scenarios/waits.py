@@ -56,9 +56,9 @@ async def idle(case: Case, recipe: Recipe) -> None:
     expect("the number of requests of an idle waiter", case.proxy.count(recipe.enter), 1)
 
 
-async def keeps_position(recipe: Recipe, step: Step, old_routes: str | None, case: Case) -> None:
+async def keeps_position(recipe: Recipe, step: Step, silent_routes: str | None, case: Case) -> None:
     """The long TTL separates the rule from the speed of the machine."""
-    case.proxy.old_routes = old_routes
+    case.proxy.silent_routes = silent_routes
     async with recipe.behind_rival(case, WAIT_S) as waiter:
         token = max(entry["token"] for entry in await recipe.entries(case))
         await step(case, recipe)
@@ -68,10 +68,9 @@ async def keeps_position(recipe: Recipe, step: Step, old_routes: str | None, cas
 
 def scenarios(name: str, recipe: Recipe) -> list[Scenario]:
     def scenario(suffix: str, step: Step, fault: str = "none", endpoints: int | None = 1,
-                 old_routes: str | None = None) -> Scenario:
-        run = functools.partial(keeps_position, recipe, step, old_routes)
-        return Scenario(f"{name}-{suffix}", (recipe.operation, *HOLDING[1:]), run, (fault,), endpoints=endpoints,
-                        needs_heartbeats=step is not idle)
+                 silent_routes: str | None = None) -> Scenario:
+        run = functools.partial(keeps_position, recipe, step, silent_routes)
+        return Scenario(f"{name}-{suffix}", (recipe.operation, *HOLDING[1:]), run, (fault,), endpoints=endpoints)
 
     return [
         scenario("silent-wait", silent_wait),
@@ -81,8 +80,8 @@ def scenarios(name: str, recipe: Recipe) -> list[Scenario]:
         scenario("frozen-address", frozen_node, "freeze-node"),
         scenario("frozen-endpoint", frozen_node, "freeze-node", endpoints=None),
         scenario("idle", idle),
-        scenario("idle-old-release", idle, old_routes=""),
-        scenario("mixed-releases", repetition, old_routes=recipe.enter),
+        scenario("idle-without-heartbeats", idle, silent_routes=""),
+        scenario("heartbeats-only-in-probes", repetition, silent_routes=recipe.enter),
     ]
 
 
@@ -103,6 +102,5 @@ SCENARIOS = [
     *scenarios("lock", LOCK),
     *scenarios("campaign", ELECTION),
     *scenarios("semaphore", semaphore(1)),
-    Scenario("topics.fetch-silent", ("topics.fetch",), silent_fetch, ("none",), endpoints=1, clients=("blocking", "asyncio"),
-             needs_heartbeats=True),
+    Scenario("topics.fetch-silent", ("topics.fetch",), silent_fetch, ("none",), endpoints=1, clients=("blocking", "asyncio")),
 ]
