@@ -89,7 +89,7 @@ pub struct MetadataSummary {
     /// Whether users and roles are missing, because the creator of the backup had no permission to read them.
     pub users_omitted: bool,
     /// A checksum of the manual splits, the pins and the setting for automatic splits, which have no version. Absent
-    /// below format level 9.
+    /// from the backups of earlier releases without splits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub splits_checksum: Option<u64>,
 }

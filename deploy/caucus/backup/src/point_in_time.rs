@@ -23,7 +23,7 @@ pub struct PointInTime {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Shortfall {
     /// The backup that contains the time has no revision times.
-    #[error("the following backup has no revision times, which require format level 8")]
+    #[error("the following backup has no revision times")]
     NoTimes,
     /// The cluster had merged its time marks, or its clock had gone backwards.
     #[error("the backup does not record the exact times of the following revisions")]

@@ -15,8 +15,7 @@ Examples:
   caucus compact 17
   caucus compact --keep 1h
 
-If no revision is known to be that old, as in a new cluster, --keep discards nothing and exits with 1. Below format level 14,
-a node knows the ages of revisions only for the time since its start.")]
+If no revision is known to be that old, as in a new cluster, --keep discards nothing and exits with 1.")]
 pub struct Args {
     /// Discard the values that were replaced or deleted up to this revision.
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]

@@ -14,8 +14,6 @@ use crate::request::Query;
 use crate::stdout::has_reader;
 use crate::stream::Message;
 
-/// The interval of progress notifications without `--progress`, in seconds.
-const PROGRESS_S: u64 = 60;
 /// The size up to which an initial state is printed only when it is complete.
 const STATE_BYTES_MAX: usize = 64 << 20;
 
@@ -107,9 +105,6 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
         if let Some(revision) = message.revision.filter(|_| message.event != "state") {
             stream.resume_after(revision);
         }
-        if message.event == "progress" && args.progress.is_none() {
-            continue;
-        }
         for message in state.push(message, stream.connections(), STATE_BYTES_MAX) {
             let parsed = WatchMessage::parse(message.text.get());
             let parsed = parsed.map_err(|why| {
@@ -169,9 +164,9 @@ fn path(args: &Args) -> String {
         .with("only", args.only.as_ref())
         .with("glob", args.glob.as_ref())
         .with("depth", args.depth)
-        .flag("changed=true", args.changed);
-    // The heartbeats of releases up to 0.5.0 have no position, so an idle watch also needs progress notifications.
-    path.with("progress", args.progress.or(Some(PROGRESS_S))).0
+        .flag("changed=true", args.changed)
+        .with("progress", args.progress);
+    path.0
 }
 
 fn print(message: &Message, parsed: &WatchMessage, form: OutputFormat) -> Result<(), Fatal> {

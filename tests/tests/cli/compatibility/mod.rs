@@ -2,7 +2,7 @@
 
 use caucus_tests::process::run;
 
-/// The released options, with one command and option per line.
+/// The options of the previous release that this one keeps, with one command and option per line.
 const OPTIONS: &str = include_str!("options.txt");
 
 #[test]

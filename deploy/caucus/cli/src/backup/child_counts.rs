@@ -60,19 +60,19 @@ impl Remote {
         let root = znode::root_of(key.as_bytes())?;
         let path = String::from_utf8(znode::path(root, key.as_bytes())?.to_vec()).ok()?;
         let written = self.written.as_ref();
-        let own = written.map_or(Some(0), |it| it.last_write(key.as_bytes()));
+        let own = written.map_or(0, |keys| keys.last_write(key.as_bytes()));
         directories.retain(|(above, _)| key.starts_with(above.as_str()));
         if key.ends_with('/') {
             // An import writes version 1, which dates the write of an earlier run.
-            let first = (item.version == 1).then_some(item.revision);
-            directories.push((key.to_owned(), own.max(first).unwrap_or(0)));
+            let first = if item.version == 1 { item.revision } else { 0 };
+            directories.push((key.to_owned(), own.max(first)));
             return None;
         }
         let created = item.create_revision;
         let is_counted = directories
             .last()
             .is_some_and(|(above, since)| !key[above.len()..].contains('/') && *since <= created);
-        (created > own? && !is_counted && !BUILT_IN.contains(&path.as_str()))
+        (created > own && !is_counted && !BUILT_IN.contains(&path.as_str()))
             .then(|| (String::from_utf8_lossy(root).into_owned(), path))
     }
 }

@@ -5,8 +5,7 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use caucus_api::backup::{ClusterMetadata, MEDIA_TYPE, SavedSplits};
-use caucus_http_types::accounts::Auth;
+use caucus_api::backup::{ClusterMetadata, MEDIA_TYPE};
 use caucus_http_types::backup::MetadataRestored;
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
@@ -16,7 +15,6 @@ use super::remote::send_with_retry;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
-use crate::request::get;
 
 /// The maximum number of names in a warning.
 const NAMES_MAX: usize = 20;
@@ -28,7 +26,6 @@ pub(super) const RETRY_AS_ROOT: &str =
 pub struct MetadataRestore {
     /// The part of the source's metadata that will be written.
     metadata: ClusterMetadata,
-    is_supported: bool,
     auth_enabled: bool,
     /// The skipped splits that the check has already reported.
     skipped_splits: Vec<String>,
@@ -63,24 +60,10 @@ impl MetadataRestore {
                 "{source} contains no users or roles, because it was created without the `admin` privilege"
             ));
         }
-        let mut skipped_splits = Vec::new();
-        let (is_supported, auth_enabled) = match send(endpoints, &metadata, "dry_run=true").await {
-            Ok(plan) => {
-                warn_of_plan(&plan, &metadata);
-                skipped_splits = warn_of_splits(&plan, &[]);
-                (true, plan.auth_enabled)
-            }
-            Err(error) if matches!(error.code(), Some("not_found" | "mixed_versions")) => {
-                missing.push(
-                    "the cluster is below format level 8, so users, roles, quotas and routing rules are not restored, locks receive new fencing tokens, and sequences can repeat"
-                        .to_owned(),
-                );
-                metadata = ClusterMetadata::default();
-                let auth: Auth = endpoints.send_for(&get("/v1/auth")).await?;
-                (false, auth.enabled)
-            }
-            Err(error) => return Err(error.into()),
-        };
+        let plan = send(endpoints, &metadata, "dry_run=true").await?;
+        warn_of_plan(&plan, &metadata);
+        let skipped_splits = warn_of_splits(&plan, &[]);
+        let auth_enabled = plan.auth_enabled;
         if needs_auth && !auth_enabled && !skip_users {
             return Err(Fatal::setup(format!(
                 "the source required authentication, but its keys would be open to all clients: {}; run `caucus auth enable` on the cluster first, or accept this with --skip-users",
@@ -95,15 +78,9 @@ impl MetadataRestore {
         }
         Ok(MetadataRestore {
             metadata,
-            is_supported,
             auth_enabled,
             skipped_splits,
         })
-    }
-
-    /// Whether the target supports metadata, lease owners and create revisions.
-    pub(super) fn is_supported(&self) -> bool {
-        self.is_supported
     }
 
     /// Adds the numbers of restored items to a summary.
@@ -125,9 +102,6 @@ impl MetadataRestore {
         endpoints: &Endpoints,
         sequence_offset: u64,
     ) -> Result<Option<String>, Fatal> {
-        if !self.is_supported {
-            return Ok(None);
-        }
         let query = format!("sequence_offset={sequence_offset}");
         match send(endpoints, &self.metadata, &query).await {
             Ok(done) => {
@@ -162,14 +136,6 @@ fn warn_of_plan(plan: &MetadataRestored, metadata: &ClusterMetadata) {
     if let Some(names) = names(&plan.unusable_passwords) {
         notice!(
             "warning: these users need new passwords, because their password hashes are not supported: {names}"
-        );
-    }
-    let decisions = metadata.splits.as_ref().map(SavedSplits::decisions);
-    let has_decisions = decisions.is_some_and(|splits| !splits.directories.is_empty());
-    // A node of an earlier release ignores the splits, and its response lacks the field.
-    if has_decisions && plan.skipped_splits.is_none() {
-        notice!(
-            "warning: directory splits and pins are not restored, because the cluster is below format level 9"
         );
     }
     let root = metadata.users.iter().find(|user| user.name == "root");

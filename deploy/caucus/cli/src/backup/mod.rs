@@ -170,14 +170,14 @@ async fn create(args: CreateArgs) -> Result<(), Fatal> {
     print(args.target.output, &made.backups)
 }
 
-/// Warns if a backup lacks cluster metadata.
+/// Warns if a backup lacks users and roles.
 fn warn_of_omissions(backup: &Manifest) {
-    let omission = match backup.metadata {
-        Some(metadata) if !metadata.users_omitted => return,
-        Some(_) => "users or roles: saving them requires the `admin` privilege",
-        None => "users, roles, quotas or routing rules: the node runs an earlier release",
-    };
-    notice!("warning: the backup {} contains no {omission}", backup.id);
+    if backup.metadata.is_some_and(|saved| saved.users_omitted) {
+        notice!(
+            "warning: the backup {} contains no users or roles: saving them requires the `admin` privilege",
+            backup.id
+        );
+    }
 }
 
 async fn verify(place: &str, mut names: Vec<String>, keys: &KeyringArgs) -> Result<(), Fatal> {

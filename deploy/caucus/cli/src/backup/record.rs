@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use caucus_http_types::backup::{RestoreState, RestoreStateChange, RestoreStateChanged};
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 
 use super::remote::send_with_retry;
 use crate::endpoints::{Cluster, Endpoints, Error};
@@ -34,8 +35,6 @@ pub struct RestoreProgress {
     pub token: Option<String>,
     /// Whether the target is known to hold no keys of the source. A failure then leaves no record.
     pub is_clean: bool,
-    /// Whether the cluster distinguishes this run from others with its prefix.
-    pub(super) has_run: bool,
     is_unrecorded: bool,
 }
 
@@ -78,28 +77,18 @@ impl RecordedRestore<'_> {
         progress: &mut RestoreProgress,
     ) -> Result<T, Fatal> {
         let run = u64::from(fastrand::u32(1..));
-        let start = |run| RestoreStateChange {
+        let start = RestoreStateChange {
             replaces_history: self.replaces_history,
             ..change(RestoreState::Started, self.prefix, run)
         };
-        let started: Result<RestoreStateChanged, _> = match send(&endpoints, &start(run)).await {
-            // A node of an earlier release rejects the `run` field.
-            Err(error) if error.code() == Some("malformed_json") => {
-                send(&endpoints, &start(0)).await
-            }
-            started => started,
-        };
-        progress.has_run = started.as_ref().is_ok_and(|it| it.has_run);
-        if let Err(error) = started {
+        if let Err(error) = send::<RestoreStateChanged>(&endpoints, &start).await {
             progress.is_unrecorded =
                 !error.is_retryable() || matches!(error, Error::NoAnswer { unsent: true, .. });
-            let lacking = match error.code() {
-                Some("not_found" | "404 Not Found" | "mixed_versions") => "format level 12",
-                Some("permission_denied") => "the `admin` privilege",
-                _ => return Err(error.into()),
-            };
+            if error.code() != Some("permission_denied") {
+                return Err(error.into());
+            }
             notice!(
-                "warning: a backup during this run may hold only a part of its keys, because pausing backups requires {lacking}"
+                "warning: a backup during this run may hold only a part of its keys, because pausing backups requires the `admin` privilege"
             );
             return write(progress).await;
         }
@@ -110,11 +99,12 @@ impl RecordedRestore<'_> {
         if let Some(token) = &progress.token {
             endpoints = with_token(endpoints, token)?;
         }
-        let end = match (progress.has_run, done.is_ok()) {
-            (true, true) => change(RestoreState::Finished, self.prefix, run),
-            (true, false) => change(RestoreState::Reverted, self.prefix, run),
-            (false, _) => change(RestoreState::Finished, self.prefix, 0),
+        let state = if done.is_ok() {
+            RestoreState::Finished
+        } else {
+            RestoreState::Reverted
         };
+        let end = change(state, self.prefix, run);
         let ended = send::<RestoreStateChanged>(&endpoints, &end).await;
         progress.is_unrecorded = ended.is_ok();
         let done = done?;
@@ -133,11 +123,11 @@ pub(super) fn with_token(endpoints: Endpoints, token: &str) -> Result<Endpoints,
 }
 
 /// Clears the records of the unfinished restores and imports under a prefix, and returns the cluster's response.
-pub(super) async fn abandon<T: DeserializeOwned>(
+pub(super) async fn abandon(
     cluster: &Cluster,
     prefix: &str,
     dry_run: bool,
-) -> Result<T, Fatal> {
+) -> Result<Box<RawValue>, Fatal> {
     let abandon = RestoreStateChange {
         dry_run,
         ..change(RestoreState::Abandoned, prefix, 0)

@@ -69,19 +69,10 @@ impl Remote {
         &self.endpoints
     }
 
-    /// Advances the cluster's revision to at least `up_to`, so that later writes keep the zxids of znodes. Returns `false`
-    /// and changes nothing if the cluster is below format level 10.
-    pub async fn keep_zxids(&mut self, up_to: u64) -> Result<bool, Error> {
+    /// Advances the cluster's revision to at least `up_to`, so that later writes keep the zxids of znodes.
+    pub async fn keep_zxids(&mut self, up_to: u64) -> Result<(), Error> {
         self.zxids_up_to = Some(up_to);
-        let Err(error) = self.restore(Bytes::new()).await else {
-            return Ok(true);
-        };
-        self.zxids_up_to = None;
-        match error.code() {
-            // A node of an earlier release does not know the parameter.
-            Some("mixed_versions" | "unknown_query_parameter") => Ok(false),
-            _ => Err(error),
-        }
+        self.restore(Bytes::new()).await.map(drop)
     }
 
     async fn open(&self, wanted: SourceRequest) -> Result<Contents, Error> {
@@ -250,10 +241,6 @@ impl BackupSource for Remote {
         async move {
             match send_with_retry(&self.endpoints, &request).await {
                 Ok(TimeMarks { marks }) => Ok(marks.into_iter().map(mark).collect()),
-                // The node or the cluster's format level predates revision times.
-                Err(error) if matches!(error.code(), Some("not_found" | "mixed_versions")) => {
-                    Ok(Vec::new())
-                }
                 Err(error) => Err(error.to_string()),
             }
         }

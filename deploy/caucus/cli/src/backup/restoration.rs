@@ -12,11 +12,11 @@ use caucus_api::forks::pause_before_fork;
 use caucus_backup::{
     BackupAge, DryRun, Error, KeySelection, RestoreTarget, Restored, revision_floor,
 };
-use caucus_http_types::backup::{RestoreBegin, RestoreBegun, RestoreStateChanged};
+use caucus_http_types::backup::{RestoreBegin, RestoreBegun};
 
 use super::metadata::{MetadataRestore, RETRY_AS_ROOT};
 use super::metered::Metered;
-use super::record::{RecordedRestore, RestoreProgress, abandon, with_token};
+use super::record::{RecordedRestore, RestoreProgress, with_token};
 use super::{Remote, RestoreSummary};
 use crate::clock::unix_ms;
 use crate::endpoints::{self, Cluster, Endpoints};
@@ -84,7 +84,7 @@ impl Restoration<'_> {
         let (prefix, saved_offset) = (self.prefix(), planned.sequence_offset);
         // Check the target before the metadata, whose warnings would otherwise precede this error.
         let floor = self.known.map_or(0, revision_floor);
-        let checked = check_target(&endpoints, floor, &prefix).await;
+        let checked = send_begin(&endpoints, floor, &prefix, true).await;
         checked.map_err(|error| self.refused(error))?;
         self.warn_of_leases(&planned);
         let metadata = self
@@ -93,11 +93,10 @@ impl Restoration<'_> {
         if self.dry_run {
             return Ok(summary);
         }
-        let is_full = metadata.as_ref().is_some_and(MetadataRestore::is_supported);
-        let (floor, age) = self.gaps(is_full).await;
+        let is_full = metadata.is_some();
+        let (floor, age) = self.gaps().await;
         let begun = send_begin(&endpoints, floor, &prefix, false).await;
         summary.revisions_from = Some(begun.map_err(|error| self.refused(error))?);
-        let shares_record = is_unfinished(cluster, &prefix).await;
         let recorded = RecordedRestore {
             cluster,
             prefix: &prefix,
@@ -119,7 +118,7 @@ impl Restoration<'_> {
                 Err(error) => error,
             };
             let is_clean = clear(&remote, &prefix).await;
-            progress.is_clean = is_clean && (progress.has_run || !shares_record);
+            progress.is_clean = is_clean;
             Err(self.failure(&error, is_clean, summary.auth_enabled == Some(true)))
         });
         written.await?;
@@ -159,7 +158,7 @@ impl Restoration<'_> {
     }
 
     /// Returns the revision that new revisions must exceed, and the age of the backup.
-    async fn gaps(&self, is_full: bool) -> (u64, Option<BackupAge>) {
+    async fn gaps(&self) -> (u64, Option<BackupAge>) {
         if let Some(pause) = self.known.and_then(|it| pause_before_fork(it, unix_ms())) {
             tokio::time::sleep(pause).await;
         }
@@ -168,8 +167,7 @@ impl Restoration<'_> {
             .backup_ms
             .map(|backup_ms| BackupAge { backup_ms, now_ms });
         let floor = match (self.known, age) {
-            // A cluster of an earlier release would need hours to skip this many revisions.
-            (Some(known), Some(age)) if is_full => age.revision_floor(known, self.known_ms),
+            (Some(known), Some(age)) => age.revision_floor(known, self.known_ms),
             (known, _) => known.map_or(0, revision_floor),
         };
         (floor, age)
@@ -254,22 +252,6 @@ pub async fn begin(
     send_begin(endpoints, known.map_or(0, revision_floor), prefix, false).await
 }
 
-/// Performs the checks of [`begin`] and changes nothing.
-async fn check_target(
-    endpoints: &Endpoints,
-    floor: u64,
-    prefix: &str,
-) -> Result<u64, endpoints::Error> {
-    match send_begin(endpoints, floor, prefix, true).await {
-        // A node of an earlier release rejects the `dry_run` field. A request without revisions to skip changes nothing
-        // either.
-        Err(error) if error.code() == Some("malformed_json") => {
-            begin(endpoints, None, prefix).await
-        }
-        checked => checked,
-    }
-}
-
 async fn send_begin(
     endpoints: &Endpoints,
     above: u64,
@@ -292,10 +274,4 @@ async fn clear(remote: &Remote, prefix: &str) -> bool {
         Some(written) => written.remove(remote.endpoints(), prefix).await == Some(true),
         None => false,
     }
-}
-
-/// Whether another run with this prefix may be unfinished. Below format level 13, both runs then share one record.
-async fn is_unfinished(cluster: &Cluster, prefix: &str) -> bool {
-    let listed = abandon::<RestoreStateChanged>(cluster, prefix, true).await;
-    listed.map_or(true, |listed| listed.prefixes.iter().any(|it| it == prefix))
 }

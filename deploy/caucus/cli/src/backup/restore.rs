@@ -3,7 +3,6 @@
 use std::num::NonZeroU64;
 
 use caucus_backup::{Chain, Inventory, KeySelection, PointInTime, RestorePoint};
-use serde_json::value::RawValue;
 
 use super::existing::{open_existing, warn_of_unreadable};
 use super::keys::KeyringArgs;
@@ -104,8 +103,7 @@ impl RestoreArgs {
 
 pub(crate) async fn restore(args: RestoreArgs) -> Result<(), Fatal> {
     let Some(place) = args.place.as_deref().filter(|_| !args.abandon) else {
-        let abandoned: Box<RawValue> =
-            abandon(&args.target.cluster, &args.prefix, args.dry_run).await?;
+        let abandoned = abandon(&args.target.cluster, &args.prefix, args.dry_run).await?;
         return args.target.output.print(&abandoned);
     };
     let when = args.when()?;

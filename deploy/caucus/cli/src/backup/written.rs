@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
-use caucus_api::backup::{ANY_REVISION, Entry, Kind};
+use caucus_api::backup::{Entry, Kind};
 use caucus_api::znode;
 use caucus_http_types::backup::RestoredEntries;
 use caucus_http_types::batch::{BatchDelete, BatchDone, BatchOperation, BatchRequest};
@@ -97,23 +97,15 @@ impl WrittenKeys {
         }
     }
 
-    /// Returns the revision of the restore's last write of a key: 0 without a write, and `None` if it is unknown.
-    pub(super) fn last_write(&self, key: &[u8]) -> Option<u64> {
-        let own = self.keys().get(&self.hasher.hash_one(key)).copied();
-        let revision = own.unwrap_or_default().revision;
-        (revision != ANY_REVISION).then_some(revision)
+    /// Returns the revision of the restore's last write of a key, or 0 without a write.
+    pub(super) fn last_write(&self, key: &[u8]) -> u64 {
+        let hash = self.hasher.hash_one(key);
+        self.keys().get(&hash).map_or(0, |own| own.revision)
     }
 
     /// Records a response, and keeps the entries that must be sent again.
     pub(super) fn record(&self, entries: &mut Vec<Entry>, response: &RestoredEntries) {
-        let Some(applied) = &response.applied else {
-            // A node of an earlier release has ignored the guards, and reports no revisions.
-            for mut entry in entries.drain(..) {
-                self.update(&mut entry, |own, _| own.revision = ANY_REVISION);
-            }
-            return;
-        };
-        for result in applied {
+        for result in response.applied.iter().flatten() {
             if let Some(entry) = entries.get_mut(result.index as usize) {
                 self.update(entry, |own, _| {
                     own.revision = result.revision;
@@ -273,12 +265,9 @@ mod tests {
         assert_eq!(owners, [Some(true), None, None, Some(false)]);
         assert_eq!(written.owns(b"a", 6), Some(false));
 
-        // A node of an earlier release answers.
-        written.record(&mut entries, &RestoredEntries::default());
-        assert!(entries.is_empty() && written.owns(b"b", 7).is_none());
         let mut again = [put("a"), put("b"), put("d")];
         written.request(&mut again);
         let guards = again.map(|mut entry| *guard_of(&mut entry).unwrap().1);
-        assert_eq!(guards, [5, ANY_REVISION, 0]);
+        assert_eq!(guards, [5, 0, 0]);
     }
 }

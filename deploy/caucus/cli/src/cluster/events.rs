@@ -7,7 +7,6 @@ use caucus_http_types::Json;
 use caucus_http_types::activity::{ClusterEvents, MissingNode};
 use serde_json::value::RawValue;
 
-use super::is_unknown_route;
 use crate::client_args::ClientArgs;
 use crate::endpoints::{Ask, Endpoints, Error};
 use crate::fatal::Fatal;
@@ -58,8 +57,7 @@ impl EventsArgs {
         let kinds = (!self.kind.is_empty()).then(|| self.kind.join(","));
         let path = Query(format!("/v1/events?limit={limit}&since_ms={since_ms}"));
         let path = path.with("node", self.node).with("group", self.group);
-        // During a rolling upgrade, only some nodes serve events.
-        get(path.with("kind", kinds).0).node_specific("not_found")
+        get(path.with("kind", kinds).0)
     }
 }
 
@@ -129,7 +127,7 @@ pub(crate) async fn run(args: EventsArgs) -> Result<(), Fatal> {
 async fn print_events(args: EventsArgs) -> Result<(), Fatal> {
     let (endpoints, output) = (args.target.cluster.connect()?, args.target.output);
     let since_ms = args.since.unwrap_or(0);
-    let page = first_page(&endpoints, &args.request(since_ms)).await?;
+    let page = EventPage::fetch(&endpoints, &args.request(since_ms)).await?;
     let mut cursor = EventCursor {
         since_ms,
         ..EventCursor::default()
@@ -153,15 +151,6 @@ async fn print_events(args: EventsArgs) -> Result<(), Fatal> {
     }
 }
 
-async fn first_page(endpoints: &Endpoints, request: &Ask) -> Result<EventPage, Fatal> {
-    match EventPage::fetch(endpoints, request).await {
-        Err(error) if is_unknown_route(&error) => Err(Fatal::failed(
-            "the endpoints run an earlier release, which records no events; upgrade them first",
-        )),
-        response => Ok(response?),
-    }
-}
-
 async fn follow(
     args: &EventsArgs,
     endpoints: &Endpoints,
@@ -182,7 +171,7 @@ async fn follow(
                     print(&page, index, args.target.output)?;
                 }
             }
-            Err(error) if error.is_retryable() || is_unknown_route(&error) => {
+            Err(error) if error.is_retryable() => {
                 let cause = error.code().unwrap_or("no response");
                 cursor.warn(vec![format!(
                     "events are unavailable ({cause}); the command keeps retrying"

@@ -127,9 +127,6 @@ pub enum NodeCommand {
     },
     /// Allow a drained node to hold replicas again.
     Undrain(NodeChangeArgs),
-    // A clap alias would not appear as a command in the help, where the release compatibility check looks for it.
-    /// Alias of `undrain`.
-    Add(NodeChangeArgs),
     /// Delete the replicas that a node has set aside after a group recovery or a mismatch.
     DiscardSetAside {
         /// The node and the options of the change.
@@ -317,9 +314,7 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
             }
             change.remove_when_empty("").await
         }
-        NodeCommand::Undrain(change) | NodeCommand::Add(change) => {
-            change.make(Method::POST, "/add").await
-        }
+        NodeCommand::Undrain(change) => change.make(Method::POST, "/add").await,
         NodeCommand::DiscardSetAside { change, yes } => {
             let question = "The data may be the last copy of writes. Type `yes` to delete it:";
             if !yes && terminal::prompt(question, "confirm the deletion with --yes")? != "yes" {
@@ -333,7 +328,8 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
             if !dead || !wait {
                 return Ok(());
             }
-            // Below format level 13, the first request only drains the node. The same request now removes it.
+            // The cluster removes the empty node by itself, unless a group recovery has discarded that record. The repeated
+            // request returns only once the node is removed.
             change.remove_when_empty(how).await
         }
     }
@@ -540,11 +536,6 @@ async fn list_groups(target: ClientArgs) -> Result<(), Fatal> {
         groups.insert(0, placement);
     }
     show(groups, target.output)
-}
-
-/// Whether the node runs an earlier release that lacks the requested route.
-fn is_unknown_route(error: &Error) -> bool {
-    error.code() == Some("not_found")
 }
 
 async fn print_response(target: &ClientArgs, request: &Ask) -> Result<(), Fatal> {

@@ -17,7 +17,7 @@ pub(crate) struct WithNames<T> {
     pub(crate) names: Vec<NodeName>,
 }
 
-/// Returns no names after an error: an earlier release has none, and a view is useful without them.
+/// Returns no names after an error, because a view is useful without them.
 pub(super) async fn fetch(endpoints: &Endpoints) -> Vec<NodeName> {
     let request = get("/v1/node-names");
     match tokio::time::timeout(TIMEOUT, endpoints.send_for(&request)).await {

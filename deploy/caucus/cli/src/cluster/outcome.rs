@@ -1,12 +1,10 @@
 //! The outcomes of plans, moves, drains and membership changes. A wait fails unless its operation has completed.
 
-use caucus_http_types::cluster::{GroupInfo, NodeInfo, NodeState, Operated};
-use caucus_http_types::rebalance::{
-    Applied, PlanState, PlanStatus, PlanStep, Rebalance, RebalancePlan,
-};
-use caucus_http_types::ring::{Vnode, VnodesMove};
+use caucus_http_types::cluster::{GroupInfo, NodeInfo, NodeState};
+use caucus_http_types::rebalance::{PlanState, PlanStatus, PlanStep, Rebalance};
+use caucus_http_types::ring::Vnode;
 
-use super::{fetch, poll, unexpected_response};
+use super::{poll, unexpected_response};
 use crate::client_args::ClientArgs;
 use crate::endpoints::Endpoints;
 use crate::fatal::Fatal;
@@ -17,63 +15,13 @@ pub(super) const NODES: &str = "/v1/nodes";
 pub(super) const STATUS: &str = "/v1/rebalance";
 pub(super) const VNODES: &str = "/v1/vnodes";
 
-/// Waits until the plan ends.
-pub(super) async fn wait_for_plan(target: &ClientArgs, applied: &Applied) -> Result<(), Fatal> {
-    if let Some(id) = applied.plan {
-        return wait_for_record(target, id).await;
-    }
-    let moves = Vec::from_iter(applied.steps.iter().map(|it| (&it.vnodes[..], it.to)));
-    wait_for_owners(target, applied.epoch, true, &moves).await
-}
-
-pub(super) async fn wait_for_move(
-    target: &ClientArgs,
-    operated: &Operated,
-    moved: &VnodesMove,
-) -> Result<(), Fatal> {
-    match (operated.plan, operated.change) {
-        (Some(id), _) => wait_for_record(target, id).await,
-        (None, None) => Ok(()),
-        (None, Some(_)) => {
-            let current: RebalancePlan = fetch(target, "/v1/rebalance/plan").await?;
-            wait_for_owners(
-                target,
-                current.epoch,
-                false,
-                &[(&moved.vnodes[..], moved.to)],
-            )
-            .await
-        }
-    }
-}
-
-async fn wait_for_record(target: &ClientArgs, id: u64) -> Result<(), Fatal> {
+/// Waits until a plan ends. A request that changes nothing has no plan.
+pub(super) async fn wait_for_plan(target: &ClientArgs, plan: Option<u64>) -> Result<(), Fatal> {
+    let Some(id) = plan else {
+        return Ok(());
+    };
     let left = |history: &Vec<PlanStatus>| changes_left(history, id).map_err(Fatal::failed);
     poll("changes", target, HISTORY, left).await
-}
-
-/// Waits for `moves`, each with its vnodes and their destination. Below format level 13, plans have no record, so the
-/// owners of the vnodes show the outcome.
-async fn wait_for_owners(
-    target: &ClientArgs,
-    epoch: u64,
-    awaits_queue: bool,
-    moves: &[(&[u32], u32)],
-) -> Result<(), Fatal> {
-    let left = |status: &Rebalance| {
-        vnodes_left(status, epoch, awaits_queue).ok_or_else(|| unexpected_response(STATUS))
-    };
-    poll("vnodes", target, STATUS, left).await?;
-    let vnodes: Vec<Vnode> = fetch(target, VNODES).await?;
-    let counts = moves
-        .iter()
-        .map(|(moved, to)| misplaced(moved, *to, &vnodes));
-    match counts.sum::<usize>() {
-        0 => Ok(()),
-        count => Err(Fatal::failed(format!(
-            "the moves were aborted or superseded: {count} of the vnodes did not reach their group"
-        ))),
-    }
 }
 
 /// Returns the number of a node's replicas, and an error if its drain was cancelled.
@@ -147,22 +95,6 @@ fn changes_left(history: &[PlanStatus], id: u64) -> Result<u64, String> {
     }
 }
 
-/// Returns `None` for a response without an epoch.
-fn vnodes_left(status: &Rebalance, epoch: u64, awaits_queue: bool) -> Option<u64> {
-    let running = status.moves.iter().map(|it| it.vnodes);
-    let queued = status
-        .planned
-        .iter()
-        .filter(|_| awaits_queue)
-        .map(|it| it.vnodes);
-    match status.epoch {
-        0 => None,
-        // The responding node may not have learned of the moves yet.
-        known if known < epoch => Some(1),
-        _ => Some(running.chain(queued).sum::<usize>() as u64),
-    }
-}
-
 /// Returns the group that owns a vnode. `vnodes` is the response to `GET /v1/vnodes`.
 pub(super) fn owner(vnodes: &[Vnode], vnode: u32) -> Option<u32> {
     vnodes.get(vnode as usize).map(|it| it.group)
@@ -172,15 +104,11 @@ pub(super) fn owner(vnodes: &[Vnode], vnode: u32) -> Option<u32> {
 pub(super) fn is_accepted(step: &PlanStep, status: &Rebalance, vnodes: &[Vnode]) -> bool {
     let running = status.moves.iter().map(|it| (it.from, it.to));
     let queued = status.planned.iter().map(|it| (it.from, it.to));
+    let has_moved = |vnode: &u32| owner(vnodes, *vnode) == Some(step.to);
     running.chain(queued).any(|it| it == (step.from, step.to))
-        || misplaced(&step.vnodes, step.to, vnodes) == 0
+        || step.vnodes.iter().all(has_moved)
         || status.emptying.contains(&step.from)
         || status.groups.iter().all(|it| it.group != step.from)
-}
-
-fn misplaced(moved: &[u32], to: u32, vnodes: &[Vnode]) -> usize {
-    let owners = moved.iter().map(|vnode| owner(vnodes, *vnode));
-    owners.filter(|owner| *owner != Some(to)).count()
 }
 
 #[cfg(test)]
@@ -224,16 +152,5 @@ mod tests {
             assert!(left(outcome).unwrap_err().contains(outcome));
         }
         assert!(changes_left(&[], 7).is_err());
-    }
-
-    #[test]
-    fn without_a_record_the_owners_show_the_outcome() {
-        let status = json!({"epoch": 5, "moves": [{"vnodes": 32}], "planned": [{"vnodes": 7}]});
-        let status: Rebalance = serde_json::from_value(status).unwrap();
-        let left = |epoch| vnodes_left(&status, epoch, true);
-        assert_eq!([left(5), left(6)], [Some(39), Some(1)]);
-        let vnodes = json!([{"group": 4}, {"group": 1}]);
-        let vnodes: Vec<Vnode> = serde_json::from_value(vnodes).unwrap();
-        assert_eq!(misplaced(&[0, 1], 4, &vnodes), 1);
     }
 }

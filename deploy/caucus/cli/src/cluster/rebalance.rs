@@ -100,7 +100,7 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
     let history: Option<Vec<PlanStatus>> = match endpoints.send_for(&get(outcome::HISTORY)).await {
         Ok(history) => Some(history),
         Err(error) if error.is_retryable() => return Err(error.into()),
-        // An earlier release has no history, and the user may lack the permission to read it.
+        // The user may lack the permission to read the history.
         Err(_) => None,
     };
     if let (Some(saved), true) = (&mut saved, args.undo) {
@@ -114,7 +114,7 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
     show(response, target.output)?;
     // Only a `StartedPlan` lacks the epoch, and it does not show the changes.
     if has_replica_moves && applied.epoch != 0 && applied.replicas.is_empty() {
-        notice!("no replicas move: that requires an unedited plan from format level 13");
+        notice!("no replicas move: that requires an unedited plan");
     }
     if let (Some(file), false, OutputFormat::Table) = (&args.plan, args.undo, target.output) {
         notice!(
@@ -123,7 +123,7 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
         );
     }
     match args.wait {
-        true => outcome::wait_for_plan(target, &applied).await,
+        true => outcome::wait_for_plan(target, applied.plan).await,
         false => Ok(()),
     }
 }

@@ -7,7 +7,7 @@ use caucus_http_types::cluster::{
 };
 use serde_json::Value;
 
-use super::{fetch, parsed, poll, unexpected_response};
+use super::{parsed, poll, unexpected_response};
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
 use crate::output::{OutputFormat, print_bytes, print_preview};
@@ -64,7 +64,6 @@ pub(super) async fn run(args: GroupRecoverArgs, target: &ClientArgs) -> Result<(
             "the plan is outdated: the surviving replicas or the lost nodes have changed; nothing was changed",
         ));
     }
-    let before: Cluster = fetch(target, "/v1/cluster").await?;
     let groups = plan.groups.iter().map(|it| it.group).collect();
     let confirmed = request(groups, Some(plan.lost_nodes));
     let json = progress::during("recovering", target.fetch(&confirmed)).await?;
@@ -80,7 +79,7 @@ pub(super) async fn run(args: GroupRecoverArgs, target: &ClientArgs) -> Result<(
     }
     let left = |it: &Cluster| match it.groups.is_empty() {
         true => Err(unexpected_response("/v1/cluster")),
-        false => Ok(missing(it, &before, &report.lost_nodes)),
+        false => Ok(missing(it, &report.lost_nodes)),
     };
     poll("replicas", target, "/v1/cluster", left).await
 }
@@ -93,7 +92,7 @@ fn selection(plan: &GroupRecovery) -> (&[u32], Vec<(u32, u32, u64)>) {
 
 /// Counts what the repair has yet to do: the lost nodes that still have replicas, and the voters that the groups lack
 /// and that the remaining nodes can host.
-fn missing(cluster: &Cluster, before: &Cluster, lost_nodes: &[u32]) -> u64 {
+fn missing(cluster: &Cluster, lost_nodes: &[u32]) -> u64 {
     let is_lost = |it: &&NodeInfo| lost_nodes.contains(&it.node);
     let lost = cluster.nodes.iter().filter(is_lost).count();
     let hosts = |has_role: fn(&NodeRoles) -> bool| {
@@ -102,10 +101,8 @@ fn missing(cluster: &Cluster, before: &Cluster, lost_nodes: &[u32]) -> u64 {
             .filter(|it| has_role(&it.roles) && it.state != NodeState::Draining)
             .count()
     };
-    // An interrupted recovery has already reduced the groups in `before`, so they count only below format level 12.
-    let smallest = before.groups.iter().map(|it| voters(&it.replicas)).min();
     let factor = cluster.replication.as_ref().and_then(|it| it.factor);
-    let factor = factor.map(|it| it as usize).or(smallest).unwrap_or(0);
+    let factor = factor.unwrap_or(0) as usize;
     let replication = factor.min(hosts(|it| it.shard));
     let sizes = cluster.groups.iter().map(|it| voters(&it.replicas));
     let data: usize = sizes.map(|size| replication.saturating_sub(size)).sum();
@@ -214,14 +211,17 @@ mod tests {
 
     use super::*;
 
-    /// Returns a cluster whose two groups have this many voters.
+    /// Returns a cluster with a replication factor of 5, whose two groups have this many voters.
     fn cluster(nodes: std::ops::RangeInclusive<u32>, voters: usize) -> Cluster {
         let roles = json!({ "shard": true, "placement": true });
         let nodes: Vec<Value> = nodes
             .map(|id| json!({ "node": id, "roles": roles }))
             .collect();
         let group = json!({ "replicas": vec![json!({ "role": "voter" }); voters] });
-        parsed(&json!({ "nodes": nodes, "groups": [group], "placement": group })).unwrap()
+        let cluster = json!({
+            "nodes": nodes, "groups": [group], "placement": group, "replication": { "factor": 5 },
+        });
+        parsed(&cluster).unwrap()
     }
 
     #[test]
@@ -241,8 +241,7 @@ mod tests {
 
     #[test]
     fn the_wait_ends_when_the_remaining_nodes_have_their_replicas() {
-        let before = cluster(1..=7, 5);
-        let missing = |nodes, voters| missing(&cluster(nodes, voters), &before, &[1, 2, 3]);
+        let missing = |nodes, voters| missing(&cluster(nodes, voters), &[1, 2, 3]);
         assert_eq!(missing(3..=7, 4), 1);
         assert_eq!(missing(4..=7, 1), 3 + 2);
         assert_eq!(missing(4..=7, 4), 0);

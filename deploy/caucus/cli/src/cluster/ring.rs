@@ -1,5 +1,6 @@
 //! `caucus vnode` and `caucus ring`: the ownership of the ring.
 
+use caucus_http_types::cluster::Operated;
 use caucus_http_types::rebalance::Rebalance;
 use caucus_http_types::ring::VnodesMove;
 use clap::Subcommand;
@@ -63,10 +64,10 @@ pub(crate) async fn vnode(Targeted(command, target): Targeted<Vnode>) -> Result<
             let moved = VnodesMove { vnodes, to };
             let request = post("/v1/vnodes/move", body(&moved)).repeatable();
             let response = target.fetch(&request).await?;
-            let operated = parsed(&response)?;
+            let operated: Operated = parsed(&response)?;
             show(response, target.output)?;
             match wait {
-                true => outcome::wait_for_move(&target, &operated, &moved).await,
+                true => outcome::wait_for_plan(&target, operated.plan).await,
                 false => Ok(()),
             }
         }
@@ -88,7 +89,7 @@ pub(super) async fn emptied(
     endpoints: &Endpoints,
     group: u32,
 ) -> Result<(), Fatal> {
-    // From format level 13, this request also updates the node's map. Otherwise `poll` detects a map that lacks the removal.
+    // This request also updates the node's map. If it fails, `poll` detects a map that lacks the removal.
     _ = endpoints.send(&get(outcome::HISTORY)).await;
     let current: Rebalance = endpoints.send_for(&get(outcome::STATUS)).await?;
     let left = |status: &Rebalance| left_to_remove(status, group, current.epoch);

@@ -106,13 +106,8 @@ async fn verify(target: &ClientArgs, group: u32) -> Result<VerifiedGroup, Fatal>
 /// Returns the result of the check that the response `started` has accepted. Only the nodes that run the check count,
 /// because another replica can have the result of an earlier check that the leader has missed.
 fn new_result<'a>(now: &'a Consistency, started: &Consistency) -> Option<&'a ConsistencyCheck> {
-    let (Some(nodes), Some(leaders)) = (&now.nodes, &started.nodes) else {
-        // An earlier release reports only the latest result of all nodes.
-        return now
-            .last
-            .as_ref()
-            .filter(|check| is_later(check, started.last.as_ref()));
-    };
+    let nodes = now.nodes.as_ref()?;
+    let leaders = started.nodes.as_ref()?;
     let new_check = |node: &'a NodeConsistency| {
         let leader = leaders.iter().find(|it| it.node == node.node)?;
         node.last

@@ -209,13 +209,14 @@ fn effect_on_source(status: &FollowStatus) -> String {
         Some(FollowSourceKind::Etcd) => format!("fences etcd at {urls} with the CORRUPT alarm"),
         Some(_) => format!("deposes the primary at {urls}"),
         None if status.phase == FollowPhase::Deposed => {
-            return "This cluster deposes its successor at their next contact. If either lacked format level 13 at the \
-                    failover, both accept writes. To keep the successor in service, run `caucus follow detach` instead."
+            return "This cluster deposes its successor at their next contact. If the failover preceded either \
+                    cluster's finalized upgrade to 0.5.0, both accept writes. To keep the successor in service, run \
+                    `caucus follow detach` instead."
                 .to_owned();
         }
         None => {
-            return "This cluster deposes the standby that has demoted it at their next contact. If it lacked format level 14 \
-                    at the demotion, or that standby ran a release before 0.6.0, both may accept writes."
+            return "This cluster deposes the standby that has demoted it at their next contact. If the demotion preceded \
+                    either cluster's finalized upgrade to 0.6.0, both may accept writes."
                 .to_owned();
         }
     };

@@ -115,8 +115,10 @@ async fn check(endpoints: &Endpoints, node: u32) -> Result<StopCheck, Error> {
         let seconds = RESERVATION_SECONDS;
         let reservation = post(path, body(&StopReservationRequest { seconds }));
         match send(endpoints, reservation).await {
-            // A cluster below format level 12 takes no reservations, and the error depends on its leader's release.
-            Err(error) if !error.is_retryable() => notice!("the stop is not reserved: {error}"),
+            // A reservation requires a higher privilege than the check.
+            Err(error) if matches!(error.code(), Some("not_signed_in" | "permission_denied")) => {
+                notice!("the stop is not reserved: {error}")
+            }
             reserved => verdict = reserved?,
         }
     }

@@ -54,10 +54,7 @@ impl RestrictedSettings {
                 "replication is fixed at {fixed} for this cluster"
             )));
         }
-        // A release before 0.4.0 reveals only whether it has a peer certificate.
-        let expires = "caucus_tls_certificate_expires_seconds";
-        let certificate = sum(metrics, expires, &[("port", "peer")]);
-        let mode = value("caucus_tls_peer_mode").or(certificate.is_none().then_some(0));
+        let mode = value("caucus_tls_peer_mode");
         let mut modes = PEER_MODES.iter();
         let new = modes.position(|name| *name == self.peer_tls);
         match mode.zip(new) {
@@ -86,14 +83,11 @@ mod tests {
 
     #[test]
     fn peer_tls_changes_by_one_step() {
-        let former_release = "caucus_tls_certificate_expires_seconds{port=\"peer\"} 1\n";
         for (metrics, expected) in [
             ("caucus_tls_peer_mode 0\n", "off accept"),
             ("caucus_tls_peer_mode 1\n", "off accept use"),
             ("caucus_tls_peer_mode 2\n", "accept use only"),
             ("caucus_tls_peer_mode 3\n", "use only"),
-            ("", "off accept"),
-            (former_release, "off accept use only"),
         ] {
             let modes = PEER_MODES.into_iter();
             let allowed = Vec::from_iter(modes.filter(|mode| refusal(metrics, 3, mode).is_none()));

@@ -181,7 +181,6 @@ async fn del_prefix(prefix: &str, target: &ClientArgs) -> Result<(), Fatal> {
     let request = post(path, body(&txn))
         .wait(PREFIX_TIMEOUT)
         .with_key_fallback();
-    // Releases up to 0.4.0 refuse a large deletion that has an idempotency key.
     let request = client.with_key_if_supported(request).await;
     let done = progress::during("deleting", client.endpoints().send_for(&request)).await;
     let done: TxnDone = done.map_err(|error| match error.is_retryable() {

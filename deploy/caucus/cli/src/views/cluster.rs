@@ -22,8 +22,9 @@ pub(super) const VIEWS: &[(&str, Renderer)] = &[
     ("node replace", |v| {
         v.started("Node {$with} is replacing node {$node}.", FOLLOW_NODE)
     }),
-    ("node undrain", undrain),
-    ("node add", undrain),
+    ("node undrain", |v| {
+        v.say("Node {$node} can hold replicas again.")
+    }),
     ("node discard-set-aside", |v| {
         v.say("Node {$node} has discarded the data that was set aside.")
     }),
@@ -208,15 +209,11 @@ fn named(node: &NodeInfo, names: &[NodeName]) -> NamedNode {
     }
 }
 
-fn undrain(v: &mut CommandView<'_>) {
-    v.say("Node {$node} can hold replicas again.");
-}
-
 fn remove_node(v: &mut CommandView<'_>) {
     match v.has("dead") {
         true => v.started(
-            "Node {$node} is marked as lost. Other nodes are rebuilding any replicas that it held.",
-            "The same command with --wait completes the removal.",
+            "Node {$node} is marked as lost, and is removed once other nodes have rebuilt its replicas.",
+            FOLLOW_NODE,
         ),
         false => v.say("Node {$node} was removed."),
     }

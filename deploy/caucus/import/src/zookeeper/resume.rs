@@ -27,8 +27,8 @@ use crate::state::replace_file;
 /// The number of znodes that identify a source.
 const OLDEST_MAX: usize = 64;
 
-/// The versions of a copied znode: its `mzxid`, its ACL version, its child version and the number of copied children.
-/// The `pzxid` follows if the copy has kept its zxids, so a run after an upgrade to format level 10 rewrites all znodes.
+/// The versions of a copied znode: its `mzxid`, its ACL version, its child version, the number of copied children and its
+/// `pzxid`. The file of an earlier release lacks the `pzxid` if the copy has lost its zxids, so all its znodes are rewritten.
 /// A single number is the [`data_hash`] of a new znode whose write is unconfirmed.
 pub(super) type ZnodeVersions = Vec<i64>;
 pub(super) type CopiedZnodes = BTreeMap<String, ZnodeVersions>;

@@ -4,12 +4,12 @@ use std::collections::HashMap;
 
 use bytes::{Bytes, BytesMut};
 use caucus_api::backup::{Deleted, Entry, Kind};
+use caucus_api::limits::ZNODE_BYTES_MAX;
 use caucus_api::shard::{Directory, Item, Record, Znode, ZnodeAcl};
 use caucus_api::znode;
 use caucus_backup::{RestoreTarget as _, revision_floor};
 use caucus_cli::backup::{Remote, begin};
 use caucus_cli::fatal::Fatal;
-use caucus_cli::notice;
 use caucus_zookeeper_wire::Acl;
 
 use super::Args;
@@ -23,8 +23,6 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 pub(super) struct TargetTree {
     remote: Remote,
     root: Bytes,
-    /// Whether the cluster is at format level 10, which keeps zxids and accepts larger znodes.
-    keeps_zxids: bool,
     state_file: Option<ResumeFile>,
     copied: CopiedZnodes,
     body: BytesMut,
@@ -38,12 +36,8 @@ impl TargetTree {
     /// Loads the state file and connects to the cluster. Changes nothing.
     pub(super) async fn open(args: &Args) -> Result<TargetTree, Fatal> {
         let mut remote = Remote::new(args.cluster.connect()?);
-        let keeps_zxids = remote.keep_zxids(0).await?;
-        if !keeps_zxids {
-            notice!(
-                "warning: the cluster is below format level 10, so the znodes receive new zxids and the order of their zxids is lost; see `caucus cluster upgrade`"
-            );
-        }
+        // Without the `admin` privilege, this request fails before the source is read.
+        remote.keep_zxids(0).await?;
         let mut copied = CopiedZnodes::new();
         let state_file = match &args.resume {
             Some(path) => {
@@ -54,7 +48,6 @@ impl TargetTree {
         Ok(TargetTree {
             remote,
             root: znode::root(&args.into),
-            keeps_zxids,
             state_file,
             copied,
             body: BytesMut::new(),
@@ -87,7 +80,7 @@ impl TargetTree {
 
     /// Fails if the cluster would reject a znode.
     pub(super) fn check_limits(&self, tree: &SourceTree) -> Result<(), Fatal> {
-        let exceeds = |node| exceeded_limit(&self.root, node, self.keeps_zxids);
+        let exceeds = |node| exceeded_limit(&self.root, node);
         let mut exceeded = tree.znodes.iter().filter_map(exceeds);
         match (exceeded.next(), exceeded.count()) {
             (None, _) => Ok(()),
@@ -100,15 +93,11 @@ impl TargetTree {
 
     /// Writes the differences between the tree and the previous copy. Returns the number of changed znodes.
     pub(super) async fn write(&mut self, tree: &SourceTree) -> Result<usize, Fatal> {
-        if self.keeps_zxids {
-            // A leader election in the ensemble raises its zxids by 2^32, so every pass advances the revision.
-            let stats = tree.znodes.iter().map(|node| &node.stat);
-            let highest = stats.fold(tree.zxid, |zxid, stat| zxid.max(stat.mzxid).max(stat.pzxid));
-            let floor = revision_floor(unsigned(highest));
-            if !self.remote.keep_zxids(floor).await? {
-                return Err(Fatal::failed("a node does not support format level 10"));
-            }
-        }
+        // A leader election in the ensemble raises its zxids by 2^32, so every pass advances the revision.
+        let stats = tree.znodes.iter().map(|node| &node.stat);
+        let highest = stats.fold(tree.zxid, |zxid, stat| zxid.max(stat.mzxid).max(stat.pzxid));
+        let floor = revision_floor(unsigned(highest));
+        self.remote.keep_zxids(floor).await?;
         // The source's child counts include ephemeral znodes.
         let mut children: HashMap<&str, u32> = HashMap::new();
         for node in &tree.znodes {
@@ -127,8 +116,7 @@ impl TargetTree {
         for node in &tree.znodes {
             let (stat, children) = (&node.stat, children[node.path.as_str()]);
             let (aversion, cversion) = (stat.aversion.into(), stat.cversion.into());
-            let mut versions = vec![stat.mzxid, aversion, cversion, children.into()];
-            versions.extend(self.keeps_zxids.then_some(stat.pzxid));
+            let versions = vec![stat.mzxid, aversion, cversion, children.into(), stat.pzxid];
             if self.copied.get(&node.path) != Some(&versions) {
                 changed += 1;
                 let (record, directory) = records(node, children)?;
@@ -216,22 +204,16 @@ fn unsigned(number: i64) -> u64 {
 }
 
 /// Describes the limit that a znode exceeds, if any.
-fn exceeded_limit(root: &[u8], node: &SourceZnode, is_level_10: bool) -> Option<String> {
+fn exceeded_limit(root: &[u8], node: &SourceZnode) -> Option<String> {
     let path_bytes_max = znode::new_path_bytes_max(root);
     let data_bytes = node.data.as_ref().map_or(0, Bytes::len);
-    let data_bytes_max = znode::data_bytes_max(is_level_10);
     let (what, bytes, limit) = match node.path.len() {
         bytes if bytes > path_bytes_max => ("path", bytes, path_bytes_max),
-        _ if data_bytes > data_bytes_max => ("data", data_bytes, data_bytes_max),
+        _ if data_bytes > ZNODE_BYTES_MAX => ("data", data_bytes, ZNODE_BYTES_MAX),
         _ => return None,
     };
-    let is_upgradable = what == "data" && bytes <= znode::data_bytes_max(true);
-    let level = match is_upgradable {
-        true => " below format level 10",
-        false => "",
-    };
     Some(format!(
-        "the znode {} is too large: its {what} has {bytes} bytes, and the limit{level} is {limit}",
+        "the znode {} is too large: its {what} has {bytes} bytes, and the limit is {limit}",
         shown(&node.path)
     ))
 }
@@ -302,22 +284,18 @@ mod tests {
 
     #[test]
     fn oversized_znodes_are_named_with_their_limit() {
-        let exceeded = |path: &str, bytes: usize, is_level_10| {
+        let exceeded = |path: &str, bytes: usize| {
             let node = SourceZnode {
                 path: path.to_owned(),
                 data: Some(vec![0; bytes].into()),
                 ..SourceZnode::default()
             };
-            exceeded_limit(&znode::root("main"), &node, is_level_10)
+            exceeded_limit(&znode::root("main"), &node)
         };
-        for is_level_10 in [false, true] {
-            let limit = znode::data_bytes_max(is_level_10);
-            assert_eq!(exceeded("/a/b", limit, is_level_10), None);
-            let why = exceeded("/a/b", limit + 1, is_level_10).unwrap();
-            assert!(why.contains("/a/b") && why.ends_with(&limit.to_string()));
-            assert_eq!(why.contains("below format level 10"), !is_level_10, "{why}");
-        }
-        let why = exceeded(&"/a".repeat(2500), 0, true).unwrap();
+        assert_eq!(exceeded("/a/b", ZNODE_BYTES_MAX), None);
+        let why = exceeded("/a/b", ZNODE_BYTES_MAX + 1).unwrap();
+        assert!(why.contains("/a/b") && why.ends_with(&ZNODE_BYTES_MAX.to_string()));
+        let why = exceeded(&"/a".repeat(2500), 0).unwrap();
         assert!(why.contains("path has 5000 bytes") && why.len() < 400);
     }
 }

@@ -98,12 +98,6 @@ impl TopSample {
                     }),
                 );
             }
-            Err(error) if crate::cluster::is_unknown_route(error) => {
-                screen.paragraph(
-                    Tone::Faint,
-                    "This node runs an earlier release, which reports no latency or errors.",
-                );
-            }
             Err(error) => screen.paragraph(Tone::Bad, &format!("Traffic is unavailable: {error}")),
         }
         screen.gap();
@@ -251,13 +245,13 @@ mod tests {
 
     #[test]
     fn each_half_of_a_frame_works_without_the_other() {
-        let old = frame(
-            refused("not_found"),
+        let without_traffic = frame(
+            refused("unavailable"),
             Ok(json!([{"group": 1, "reads_per_s": 1234.0}])),
         );
         assert!(
-            old.contains("earlier release") && old.contains("1,234"),
-            "{old}"
+            without_traffic.contains("Traffic is unavailable") && without_traffic.contains("1,234"),
+            "{without_traffic}"
         );
         let outage = frame(
             Ok(json!({"current": {"total": {"p99_ms": 2500}}})),

@@ -60,9 +60,6 @@ pub(super) async fn send(
     match endpoints.send_each(build).await {
         Ok(page) => serde_json::from_slice(&page).map_err(Fatal::failed),
         Err(error) => Err(match error.code() {
-            Some("not_found") => {
-                Fatal::failed("the node runs a release without undo; upgrade it first")
-            }
             Some("invalid_request") => Fatal::setup(error),
             _ => error.into(),
         }),
