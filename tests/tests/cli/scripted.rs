@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use caucus_api::FormatLevel;
 use caucus_tests::process::{caucus, command, command_of, feed, run_at};
 use caucus_tests::wait::{LIMIT, wait_for};
 
@@ -62,9 +63,9 @@ fn respond<'a>(mut stream: &TcpStream, take: impl Fn(&str) -> Option<&'a str>) -
 #[test]
 fn group_verify_ignores_an_older_result() {
     let node = scripted_node(
-        r#"/v1/groups/1/verify {"last": {"index": 5, "time_ms": 5}}
-        /v1/groups/1/consistency {"last": {"index": 4, "time_ms": 4, "result": "consistent"}}
-        /v1/groups/1/consistency {"last": {"index": 6, "time_ms": 6, "result": "incomplete"}}"#,
+        r#"/v1/groups/1/verify {"nodes": [{"node": 1, "last": {"index": 5, "time_ms": 5}}]}
+        /v1/groups/1/consistency {"nodes": [{"node": 1, "last": {"index": 4, "time_ms": 4, "result": "consistent"}}]}
+        /v1/groups/1/consistency {"nodes": [{"node": 1, "last": {"index": 6, "time_ms": 6, "result": "incomplete"}}]}"#,
     );
     run_at(&node, "group verify 1").assert_stderr(1, &["did not pass the check"]);
 }
@@ -250,6 +251,22 @@ fn doctor_reports_refused_requests() {
 }
 
 #[test]
+fn the_pre_upgrade_hook_refuses_a_running_cluster_below_the_floor() {
+    let floor = FormatLevel::FLOOR.number();
+    let pre_upgrade = |level: u32| {
+        let node = scripted_node(&format!(
+            r#"/v1/cluster {{"cluster_id": "ab", "level": {level}}}"#
+        ));
+        let options = "--statefulset=db --replicas=3 --replication=3 --skip-quorum-check";
+        let target = format!("--endpoints={node} --probes={node} --password-file=absent");
+        let mut hook = command(&format!("hook pre-upgrade {options} {target}"));
+        feed(hook.env("CAUCUS_NODE_ID", "1"), b"")
+    };
+    pre_upgrade(floor).succeeds();
+    pre_upgrade(floor - 1).fails(1, &["caucus cluster upgrade", "stop all nodes"]);
+}
+
+#[test]
 fn ignored_options_cause_a_warning() {
     let node = scripted_node("/v1/services {\"services\": []}\n/v1/config/app/a {}");
     run_at(&node, "service list --healthy").assert_stderr(0, &["have no effect"]);
@@ -283,7 +300,6 @@ fn other_survivors_invalidate_the_confirmation_of_a_recovery() {
         let node = scripted_node(&format!(
             r#"/v1/cluster/recover {{"groups": [{{"group": 1, "node": 3, "complete_revision": 5}}]}}
             /v1/cluster/recover {{"groups": [{{"group": 1, "node": {survivor}, "complete_revision": 6}}]}}
-            /v1/cluster {{}}
             /v1/cluster/recover {{"recovered": true}}"#
         ));
         let line = format!("exec \"$BINARY\" group recover --all -o json --endpoints {node}");
@@ -311,7 +327,7 @@ fn a_repeated_recovery_waits_for_the_replication_factor() {
     // A wait that outlasts the script fails.
     for (voters, code) in [([1, 3], 1), ([3, 1], 1), ([3, 3], 0)] {
         let recovery = "/v1/cluster/recover {}\n".repeat(2);
-        let node = scripted_node(&(recovery + &cluster([1, 1]) + &cluster(voters)));
+        let node = scripted_node(&(recovery + &cluster(voters)));
         let ended = run_at(&node, "group recover --all --yes --wait");
         assert_eq!(ended.code, Some(code), "{ended:?}");
     }

@@ -57,6 +57,7 @@ pub mod times;
 pub mod txn;
 pub mod znode;
 
+pub use caucus_ring::FormatLevel;
 pub use failure::Failure;
 pub use full_nodes::FullNodes;
 pub use groups::{Groups, ReplyTo, ScanGuard};

@@ -23,7 +23,7 @@ pub enum Command {
     PrepareVolume(prepare_volume::Args),
     /// Before a node stops: wait until every group has a quorum without it.
     PreStop(pre_stop::Args),
-    /// Before an upgrade: validate the settings, remove the surplus nodes, and check that a rollout can begin.
+    /// Before an upgrade: validate the settings and the format level, remove the surplus nodes, and check that a rollout can begin.
     PreUpgrade(pre_upgrade::Args),
     /// After an upgrade: create the user `root` and enable authentication, once.
     EnableAuth(enable_auth::Args),

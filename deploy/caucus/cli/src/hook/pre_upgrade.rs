@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use caucus_api::FormatLevel;
 use caucus_http_types::cluster::{NodeInfo, SafeToStop};
 use serde::de::IgnoredAny;
 use tokio::net::lookup_host;
@@ -10,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::client::{HookConnection, cluster_state, send};
 use super::setting_changes::RestrictedSettings;
-use crate::endpoints::{Ask, Endpoints, Error};
+use crate::endpoints::{Ask, Endpoints};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::request::{delete, get, post};
@@ -61,8 +62,8 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         return without_cluster(&args, "the Secret of tls.client has no ca.crt yet").await;
     }
     let endpoints = args.connection.connect()?;
-    let nodes = match list_nodes(&endpoints).await {
-        Ok(nodes) => nodes,
+    let cluster = match cluster_state(&endpoints).await {
+        Ok(cluster) => cluster,
         Err(error) if matches!(error.code(), Some("not_signed_in" | "permission_denied")) => {
             return Err(Fatal::failed(
                 "the cluster requires authentication; auth.existingSecret must hold the current password of root",
@@ -70,7 +71,8 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         }
         Err(error) => return without_cluster(&args, &error.to_string()).await,
     };
-    let pods = nodes.iter();
+    check_level(cluster.level, &args.statefulset)?;
+    let pods = cluster.nodes.iter();
     let pods =
         pods.filter_map(|node| Some((ordinal(&node.peer_address, &args.statefulset)?, node.node)));
     let (surplus, kept): (Vec<_>, Vec<_>) = pods.partition(|(ordinal, _)| *ordinal > args.replicas);
@@ -98,6 +100,20 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     Ok(())
 }
 
+/// Refuses a rolling upgrade of a running cluster whose nodes could not connect to those of this release.
+fn check_level(level: u32, statefulset: &str) -> Result<(), Fatal> {
+    let floor = FormatLevel::FLOOR.number();
+    if level >= floor {
+        return Ok(());
+    }
+    Err(Fatal::failed(format!(
+        "a rolling upgrade requires format level {floor}, but the cluster is at level {level}; either upgrade to 0.6.0 first \
+         and finalize that release with `caucus cluster upgrade`, or take a backup, stop all nodes with \
+         `kubectl scale statefulset {statefulset} --replicas=0`, and repeat this upgrade to start them together with the \
+         new release"
+    )))
+}
+
 /// The cluster may not exist yet, may be down, or may not use TLS yet. Only a scale-down requires a connection.
 async fn without_cluster(args: &Args, cause: &str) -> Result<(), Fatal> {
     notice!("{cause}");
@@ -116,10 +132,6 @@ async fn without_cluster(args: &Args, cause: &str) -> Result<(), Fatal> {
     }
     notice!("no running cluster responded; skipping the quorum check");
     Ok(())
-}
-
-async fn list_nodes(endpoints: &Endpoints) -> Result<Vec<NodeInfo>, Error> {
-    Ok(cluster_state(endpoints).await?.nodes)
 }
 
 /// Sends a request that changes a node. A node that has disappeared, such as a replaced one, needs no further change.
@@ -145,8 +157,8 @@ async fn drain(endpoints: &Endpoints, surplus: &[u32]) -> Result<(), Fatal> {
     let is_pending =
         |it: &NodeInfo| surplus.contains(&it.node) && (it.replicas > 0 || it.in_placement);
     loop {
-        match list_nodes(endpoints).await {
-            Ok(nodes) if !nodes.iter().any(is_pending) => return Ok(()),
+        match cluster_state(endpoints).await {
+            Ok(cluster) if !cluster.nodes.iter().any(is_pending) => return Ok(()),
             Err(error) if !error.is_retryable() => return Err(error.into()),
             Ok(_) | Err(_) => sleep(POLL_INTERVAL).await,
         }
@@ -175,6 +187,21 @@ async fn check_quorum(endpoints: &Endpoints, node: u32) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_rolling_upgrade_requires_the_floor() {
+        let floor = FormatLevel::FLOOR.number();
+        for level in [floor, FormatLevel::LATEST.number()] {
+            assert!(check_level(level, "db").is_ok(), "{level}");
+        }
+        // The first release reports no level.
+        for level in [0, floor - 1] {
+            let message = check_level(level, "db").unwrap_err().message;
+            for remedy in ["caucus cluster upgrade", "statefulset db --replicas=0"] {
+                assert!(message.contains(remedy), "{message}");
+            }
+        }
+    }
 
     #[test]
     fn only_the_pods_of_the_statefulset_have_an_ordinal() {
