@@ -8,7 +8,6 @@ use caucus_accounts::{
 };
 use caucus_api::backup::ClusterMetadata;
 use caucus_api::forks::REVISIONS_SKIPPED;
-use caucus_ring::FormatLevel;
 
 use crate::error::{FollowResult, refused};
 use crate::{FollowError, Follower};
@@ -37,13 +36,6 @@ pub(crate) async fn copy(
         && let Err(error) = follower.sign_in.check_administrator(wanted)
     {
         tracing::warn!(%error, "the copied accounts lock out all administrators");
-    }
-    let map = follower.router.map();
-    let is_outdated = map.is_some_and(|map| !map.pending().supports(FormatLevel::Release0_5));
-    if is_outdated && changes.iter().any(Change::stores_cost_limits) {
-        return refused(
-            "the limits of the source's roles require format level 13; run `caucus cluster upgrade`",
-        );
     }
     for part in changes.chunks(ENTRY_CHANGES_MAX) {
         let changes = part

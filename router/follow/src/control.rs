@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_api::range::{RESPONSES, prefix_end};
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::Listing;
 
 use crate::error::{FollowResult, refused};
@@ -42,10 +42,8 @@ impl Follower {
     /// Starts following a store, resumes that, or replaces its addresses and credentials. With `discards`, a cluster that
     /// has followed a store or was deposed replaces its data with a new copy.
     pub async fn start(&self, options: SourceOptions, discards: bool) -> Result<(), FollowError> {
-        let map = self.current_map().await?;
-        if !map.pending().supports(FormatLevel::HoldsAndFollowing) {
-            return refused("follower mode needs format level 12: run `caucus cluster upgrade`");
-        }
+        // The request for the head names this cluster, whose ID is in the map.
+        self.current_map().await?;
         let frontier = self.frontier().await?;
         let (head, accounts) = self.inspect_source(&options).await?;
         if accounts.users_omitted {
@@ -355,7 +353,7 @@ pub(crate) fn request_promotion(
         }
         (Phase::Deposed, false) => {
             return refused(
-                "this cluster is deposed, so a promotion needs `--force`, which deposes its successor from format level 13",
+                "this cluster is deposed, so a promotion needs `--force`, which deposes its successor",
             );
         }
         (phase, false) => return in_progress(phase),

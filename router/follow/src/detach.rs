@@ -17,10 +17,10 @@ impl Follower {
     pub async fn detach(&self) -> Result<(), FollowError> {
         let before = self.current_state().await?;
         let requested = self.update(|state| {
-            match state.is_detached_since(before.attempt, self.has_level_13(state)) {
-                true => Ok(()),
-                false => request_detach(state, self.own_history()),
+            if state.is_detached_since(before.attempt) {
+                return Ok(());
             }
+            request_detach(state, self.own_history())
         });
         requested.await?;
         if timeout(LEAVE_WAIT, self.leave(&before)).await.is_err() {
@@ -34,16 +34,16 @@ impl Follower {
 }
 
 impl FollowState {
-    /// Whether a detach has caused this phase. Below format level 13, only the phase Forcing shows that: a promotion has
-    /// a source or a successor there.
+    /// Whether a detach has caused this phase. In a state that release 0.4.0 has stored, only the phase Forcing shows that:
+    /// a promotion has a source or a successor there.
     pub(crate) fn results_from_detach(&self) -> bool {
         let is_alone = !self.has_hand_over() && self.successor.is_none();
         self.is_detached || (self.phase() == Phase::Forcing && is_alone)
     }
 
-    /// Whether a detach has followed an attempt. Below format level 13, a completed promotion looks the same.
-    fn is_detached_since(&self, attempt: u64, has_level_13: bool) -> bool {
-        self.attempt > attempt && !self.has_hand_over() && (self.is_detached || !has_level_13)
+    /// Whether a detach has followed an attempt.
+    fn is_detached_since(&self, attempt: u64) -> bool {
+        self.attempt > attempt && !self.has_hand_over() && self.is_detached
     }
 }
 
@@ -110,15 +110,14 @@ mod tests {
             request_detach(&mut state, OwnHistory::default()).unwrap();
             assert_refuses_promotions(&state);
 
-            let mut at_level_12 = state.clone();
-            at_level_12.drop_level_13_fields();
-            assert!(!at_level_12.is_detached && at_level_12.is_detached_since(0, false));
-            assert_refuses_promotions(&at_level_12);
+            let old = state.stored_by_release_0_4();
+            assert!(!old.is_detached);
+            assert_refuses_promotions(&old);
 
             for phase in [Phase::Opening, Phase::Primary] {
                 state.enter(phase);
                 assert_refuses_promotions(&state);
-                assert!(state.is_detached_since(0, true));
+                assert!(state.is_detached_since(0));
             }
             state.begin_demotion(&Ticket::default());
             assert_eq!(start_or_join_promotion(&mut state, 1, FORCED), Ok(()));
@@ -132,7 +131,7 @@ mod tests {
         for phase in [Phase::Forcing, Phase::Opening, Phase::Primary] {
             state.enter(phase);
             assert_eq!(start_or_join_promotion(&mut state, 0, FORCED), Ok(()));
-            assert!(!state.is_detached_since(0, true));
+            assert!(!state.is_detached_since(0));
             state.successor = None;
         }
     }

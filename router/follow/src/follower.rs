@@ -10,7 +10,7 @@ use caucus_api::forks::{SKIP_MIN, clock_revision};
 use caucus_api::placement::OperationResult;
 use caucus_api::placement::operate::Operation;
 use caucus_node_client::{AuthCache, AuthSnapshot};
-use caucus_ring::{ClusterMap, Epoch, FormatLevel};
+use caucus_ring::{ClusterMap, Epoch};
 use caucus_router::Router;
 use caucus_sync::{Backoff, Mutex};
 use prost::Message;
@@ -235,23 +235,6 @@ impl Follower {
         self.router.map().map_or(0, |map| map.cluster_id().short())
     }
 
-    /// Whether the cluster has format level 13. The state may show that before this node's map does.
-    pub(crate) fn has_level_13(&self, state: &FollowState) -> bool {
-        let map = self.router.map();
-        if map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5)) {
-            return true;
-        }
-        let mut older = state.clone();
-        older.drop_level_13_fields();
-        older != *state
-    }
-
-    /// Whether this node knows that the cluster has format level 14.
-    pub(crate) fn has_level_14(&self) -> bool {
-        let map = self.router.map();
-        map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_6))
-    }
-
     pub(crate) fn own_history(&self) -> OwnHistory {
         let (known, lost_nodes) = (self.accounts.now().clone(), self.router.lost_node_count());
         OwnHistory {
@@ -260,10 +243,9 @@ impl Follower {
         }
     }
 
-    /// Returns the current lineage of this cluster's data, from format level 13.
+    /// Returns the current lineage of this cluster's data.
     pub(crate) fn lineage(&self, state: &FollowState) -> Option<DataLineage> {
-        let lineage = state.current_lineage(self.own_history());
-        lineage.filter(|_| self.has_level_13(state))
+        state.current_lineage(self.own_history())
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -286,9 +268,7 @@ impl Follower {
             addresses: routers.map(|node| node.client_address.clone()).collect(),
             accounts: None,
             // A former primary adopts this lineage, so it must not include a later restore or recovery.
-            lineage: state
-                .recorded_lineage(self.id())
-                .filter(|_| self.has_level_13(state)),
+            lineage: state.recorded_lineage(self.id()),
         }
     }
 
@@ -313,9 +293,6 @@ impl Follower {
             let (mut state, mut driver) = (FollowState::clone(&before), known.driver);
             change(&mut state, &mut driver)?;
             state.count_retired_secrets(&before);
-            if !self.has_level_13(&before) {
-                state.drop_level_13_fields();
-            }
             if state == *before && driver == known.driver {
                 return Ok((state, driver));
             }

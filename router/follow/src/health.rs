@@ -31,7 +31,7 @@ mod tests {
         }
     }
 
-    /// These states have only the fields of format level 12.
+    /// These states have only the fields that release 0.4.0 has stored.
     #[test]
     fn each_state_has_its_kind_and_remedy() {
         use Phase::{

@@ -189,11 +189,8 @@ impl Ingester {
         self.run(steps, true).await
     }
 
-    /// Deletes all idempotency records, from format level 13.
+    /// Deletes all idempotency records.
     pub(crate) async fn forget_requests(&mut self) -> FollowResult {
-        if !self.follower.has_level_13(&self.follower.state()) {
-            return Ok(());
-        }
         let none = CopiedRequests {
             replaces: true,
             ..CopiedRequests::default()

@@ -47,7 +47,7 @@ impl DataLineage {
 /// What a cluster reports to its standbys about its place in the lineage. The default describes a primary without a lineage.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SourceStanding {
-    /// `None` if the cluster or the store that it follows lacks format level 13.
+    /// `None` if the cluster follows a store whose lineage it does not know, such as etcd.
     #[prost(message, optional, tag = "1")]
     pub lineage: Option<DataLineage>,
     /// The [`Phase`].
@@ -64,16 +64,7 @@ pub struct SourceStanding {
 impl SourceStanding {
     /// Decodes the standing in a head, or returns `None` if it is malformed.
     pub(crate) fn of(head: &PrimaryHead) -> Option<SourceStanding> {
-        let mut standing = SourceStanding::decode(&head.standing[..]).ok()?;
-        // Below format level 13, only a blocker names the phase.
-        let is_named = |phase: &Phase| {
-            let start = format!("the source is not a primary, but {}", phase.name());
-            head.blockers.iter().any(|it| it.starts_with(&start))
-        };
-        if head.standing.is_empty() {
-            let named = Phase::ALL.into_iter().find(is_named);
-            standing.set_phase(named.unwrap_or(Phase::Primary));
-        }
+        let standing = SourceStanding::decode(&head.standing[..]).ok()?;
         let is_valid = standing.lineage.as_ref().is_none_or(DataLineage::is_valid);
         (is_valid && standing.rival_revision <= SOURCE_REVISION_MAX).then_some(standing)
     }

@@ -52,7 +52,7 @@ impl Follower {
     /// Returns the digests for the primary that a forced promotion deposes.
     pub(crate) fn account_digests(&self, state: &FollowState) -> Option<AccountDigests> {
         let deposes = state.skips_to > 0 && state.source_kind() == Some(SourceKind::Caucus);
-        if !deposes || !self.has_level_13(state) {
+        if !deposes {
             return None;
         }
         AccountDigests::of(&self.own_metadata())
@@ -100,7 +100,6 @@ mod tests {
     use caucus_api::shard::Record;
 
     use super::*;
-    use crate::Ticket;
 
     #[test]
     fn omitted_accounts_and_keys_are_named_within_bounds() {
@@ -114,19 +113,5 @@ mod tests {
         assert!(warnings.iter().all(|it| it.len() < 200));
         assert_eq!(warnings[LISTED_MAX], "a promotion drops 36 more users");
         assert!(warnings[LISTED_MAX + 1].contains("\"kkk"));
-    }
-
-    #[test]
-    fn level_12_stores_no_losses() {
-        let old = FollowState {
-            successor: Some(Ticket::default()),
-            ..FollowState::default()
-        };
-        let mut new = old.clone();
-        (new.omissions, new.fenced_attempt, new.precedes_fence) = (vec![String::new()], 1, true);
-        new.successor.as_mut().unwrap().accounts = Some(AccountDigests::default());
-        new.has_new_source = true;
-        new.drop_level_13_fields();
-        assert_eq!(new, old);
     }
 }

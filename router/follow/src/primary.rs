@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use caucus_api::backup::SavedLineage;
-use caucus_api::placement::Abort;
-use caucus_api::placement::operate::Operation;
 use caucus_api::standby::cluster_of;
 use prost::Message as _;
 
-use crate::error::{FollowResult, refused};
+use crate::error::refused;
 use crate::lineage::Succession;
 use crate::{
     FollowError, FollowState, Follower, Phase, SourceKind, SourceOptions, SourceStanding, Ticket,
@@ -16,8 +14,6 @@ use crate::{
 
 /// The time for which a request waits for the driver.
 const DRIVER_WAIT: Duration = Duration::from_secs(8);
-/// The longest pause of rebalancing for one hand-over. The standby's next request starts another pause.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The number of standbys whose withdrawn attempts are remembered.
 const WITHDRAWN_MAX: usize = 16;
 const CONTESTED: &str =
@@ -29,11 +25,8 @@ fn is_withdrawn(state: &FollowState, ticket: &Ticket) -> bool {
 }
 
 impl Follower {
-    /// Returns the encoded [`SourceStanding`] for the head that a standby reads; it is empty below format level 13.
+    /// Returns the encoded [`SourceStanding`] for the head that a standby reads.
     pub fn encoded_standing(&self, state: &FollowState) -> Vec<u8> {
-        if !self.has_level_13(state) {
-            return Vec::new();
-        }
         let standing = SourceStanding {
             lineage: self.lineage(state),
             phase: state.phase,
@@ -43,7 +36,7 @@ impl Follower {
         standing.encode_to_vec()
     }
 
-    /// Records the lineage of a restored backup, from format level 13. The standbys of the lost cluster can then depose this one.
+    /// Records the lineage of a restored backup. The standbys of the lost cluster can then depose this one.
     pub async fn restore_lineage(&self, saved: &SavedLineage) -> Result<(), FollowError> {
         let joined = self.update(|state| {
             state.join_lineage(saved, self.own_history());
@@ -93,8 +86,8 @@ impl Follower {
         Ok(true)
     }
 
-    /// Stops all writes for a standby's promotion, and returns the last revision. From format level 14, a forced
-    /// promotion of the demoted cluster deposes the standby through `successor`.
+    /// Stops all writes for a standby's promotion, and returns the last revision. A forced promotion of the demoted
+    /// cluster deposes the standby through `successor`.
     pub async fn demote(
         &self,
         ticket: &Ticket,
@@ -116,10 +109,7 @@ impl Follower {
             }
             Phase::Primary => {
                 state.begin_demotion(ticket);
-                // An earlier release would keep that rival after an abort.
-                if self.has_level_14() {
-                    state.remember_standby(ticket, successor);
-                }
+                state.remember_standby(ticket, successor);
                 Ok(())
             }
             Phase::Demoting | Phase::Demoted => refused("another standby is being promoted"),
@@ -180,33 +170,6 @@ impl Follower {
             (state.is_complete, state.lost_nodes) = (true, lost_nodes);
             Ok(())
         };
-        let changed = self.update(change).await;
-        if matches!(&changed, Err(FollowError::Refused(why)) if why != CONTESTED)
-            && !self.is_active()
-            && !self.has_level_14()
-        {
-            // Moves prevent the change. The standby repeats its request.
-            _ = self.abort_moves().await;
-        }
-        changed.map(drop)
-    }
-
-    /// Aborts the moves for a hand-over, which a placement leader of release 0.5.0 does not do itself. The abort pauses
-    /// rebalancing, so that no new move delays the hand-over.
-    async fn abort_moves(&self) -> FollowResult {
-        if !self.current_map().await?.pending().is_paused {
-            tokio::spawn(self.clone().resume_after_hand_over());
-        }
-        let abort = Operation::Abort(Abort::default());
-        self.operate(abort).await.map(drop)
-    }
-
-    async fn resume_after_hand_over(self) {
-        let has_yielded = |state: &FollowState| !state.phase().accepts_writes();
-        // The pause must end even if the hand-over has failed.
-        _ = self.wait_within(PAUSE_MAX, has_yielded).await;
-        if let Err(error) = self.operate(Operation::Pause(false)).await {
-            tracing::warn!(%error, "failed to resume rebalancing after a hand-over; run `caucus rebalance resume`");
-        }
+        self.update(change).await.map(drop)
     }
 }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use caucus_api::shard::{RequestCursor, RequestPage};
 use caucus_api::standby::PrimaryRequests;
 use caucus_api::{ReplyBody, RequestBody};
-use caucus_ring::FormatLevel;
 use prost::Message as _;
 
 use crate::error::refused;
@@ -18,9 +17,6 @@ impl Follower {
     /// Describes this cluster's idempotency records. `seal_key` is the key of its recorded responses.
     pub async fn requests(&self, seal_key: Bytes) -> Result<PrimaryRequests, FollowError> {
         let map = self.current_map().await?;
-        if !map.pending().supports(FormatLevel::Release0_5) {
-            return Ok(PrimaryRequests::default());
-        }
         let known = self.current_accounts().await?;
         // An emptied group still lists its moved records, which can lie behind the standby's cursor in their new group.
         let serving = map.groups().iter().filter(|group| group.state.can_serve());
@@ -37,12 +33,11 @@ impl Follower {
     /// Returns the page at an encoded [`RequestCursor`].
     pub async fn request_page(&self, cursor: Bytes) -> Result<RequestPage, FollowError> {
         let map = self.current_map().await?;
-        let cursor = RequestCursor::decode(cursor).ok().filter(|it| {
-            map.pending().supports(FormatLevel::Release0_5)
-                && map.groups().iter().any(|group| group.id.0 == it.group)
-        });
+        let is_known =
+            |cursor: &RequestCursor| map.groups().iter().any(|group| group.id.0 == cursor.group);
+        let cursor = RequestCursor::decode(cursor).ok().filter(is_known);
         let Some(cursor) = cursor else {
-            return refused("the cursor names no group that lists its idempotency records");
+            return refused("the cursor names no group of this cluster");
         };
         let (group, body) = (cursor.group, RequestBody::ListRequests(cursor));
         let reply = self.router.call_group(group, &body, deadline()).await;

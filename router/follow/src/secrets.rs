@@ -31,7 +31,7 @@ mod tests {
     }
 
     #[test]
-    fn each_retired_secret_starts_an_erasure_from_level_13() {
+    fn each_retired_secret_starts_an_erasure() {
         let mut state = FollowState::default();
         for (secrets, erases) in [
             (Some(("", "")), false),
@@ -51,12 +51,10 @@ mod tests {
             state.count_retired_secrets(&before);
             assert_eq!(epoch(&state) > epoch(&before), erases, "{secrets:?}");
         }
-        state.drop_level_13_fields();
-        assert_eq!(state, FollowState::default());
     }
 
     #[test]
-    fn a_promotion_below_level_13_causes_one_erasure() {
+    fn a_promotion_by_release_0_4_causes_one_erasure() {
         let mut state = FollowState {
             attempt: 1,
             source: Some(SourceOptions::default()),

@@ -90,10 +90,10 @@ pub struct Ticket {
     /// The follower's client addresses, as `host:port`, through which a former primary follows it.
     #[prost(string, repeated, tag = "6")]
     pub addresses: Vec<String>,
-    /// The follower's lineage, which includes this promotion once it has taken over. Requires format level 13.
+    /// The follower's lineage, which includes this promotion once it has taken over.
     #[prost(message, optional, tag = "7")]
     pub lineage: Option<DataLineage>,
-    /// In the hand-over after a forced promotion: the follower's accounts. Requires format level 13.
+    /// In the hand-over after a forced promotion: the follower's accounts.
     #[prost(message, optional, tag = "60")]
     pub accounts: Option<AccountDigests>,
 }
@@ -168,7 +168,8 @@ pub struct FollowState {
     /// The last known layout of a standby's primary, until this cluster has adopted it after a promotion.
     #[prost(message, optional, tag = "20")]
     pub layout: Option<PrimaryLayout>,
-    /// The lineage as of the last promotion or contact with the source. Requires format level 13, like all later fields.
+    /// The lineage as of the last promotion or contact with the source. Release 0.4.0 has stored neither
+    /// this field nor the later ones.
     #[prost(message, optional, tag = "21")]
     pub lineage: Option<DataLineage>,
     /// This cluster's generation (protocols.md §17) when it stored that lineage. Another generation is a further fork.
@@ -201,7 +202,7 @@ pub struct FollowState {
     /// The last attempt that has begun to fence the source.
     #[prost(uint64, tag = "62")]
     pub fenced_attempt: u64,
-    /// Whether the last attempt has certainly not begun that. One that has started below format level 13 leaves no record.
+    /// Whether the last attempt has certainly not begun that. One that release 0.4.0 has started leaves no record.
     #[prost(bool, tag = "63")]
     pub precedes_fence: bool,
     /// Whether the source is a standby whose lineage the driver has yet to adopt. The frontier stems from another source.
@@ -210,7 +211,7 @@ pub struct FollowState {
     /// A Unix time in milliseconds at which the source had no change that the copy lacks, or 0.
     #[prost(uint64, tag = "57")]
     pub current_at_ms: u64,
-    /// The idempotency records that the driver of the running promotion has copied. Requires format level 14.
+    /// The idempotency records that the driver of the running promotion has copied.
     #[prost(uint64, tag = "65")]
     pub copied_requests: u64,
 }
@@ -236,7 +237,7 @@ impl FollowState {
         if !self.divergence_reason.is_empty() {
             return Some(&self.divergence_reason);
         }
-        // Below format level 13, only the reason for a stop or an abort records a divergence.
+        // Release 0.4.0 has recorded a divergence only in the reason for a stop or an abort.
         let is_aborting = self.phase() == Phase::Aborting;
         let reason = match is_aborting {
             true => self.abort_reason.as_str(),
@@ -265,22 +266,6 @@ impl FollowState {
         if let Some(reason) = divergence {
             self.diverge(&reason, now_ms);
         }
-    }
-
-    /// Removes the fields that require format level 13.
-    pub(crate) fn drop_level_13_fields(&mut self) {
-        (self.omissions, self.fenced_attempt, self.precedes_fence) = (Vec::new(), 0, false);
-        if let Some(successor) = &mut self.successor {
-            successor.accounts = None;
-        }
-        self.gaps.clear();
-        self.retired_secrets = 0;
-        (self.is_detached, self.has_new_source) = (false, false);
-        self.rivals.clear();
-        self.current_at_ms = 0;
-        self.previous_source_id.clear();
-        (self.lineage, self.lineage_generation) = (None, 0);
-        (self.divergence_reason, self.rival_revision) = (String::new(), 0);
     }
 
     /// Whether the cluster copies the source that it has followed until then. It can therefore authorize requests to it.

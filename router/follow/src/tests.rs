@@ -227,10 +227,9 @@ fn only_a_new_copy_of_the_followed_source_keeps_its_accounts() {
             known.enter(Phase::Copying);
             assert_eq!(known.copies_again(), phase == Phase::Following);
         }
-        let mut at_level_12 = known.clone();
-        at_level_12.drop_level_13_fields();
+        let old = known.stored_by_release_0_4();
         known.source_id = "b".to_owned();
-        assert!(!known.copies_again() && !at_level_12.copies_again());
+        assert!(!known.copies_again() && !old.copies_again());
     }
 }
 
@@ -244,7 +243,30 @@ fn the_access_layer_decodes_the_phase_and_the_gaps() {
         assert_eq!(facts.is_abandoned(), is_abandoned);
         assert_eq!(facts.is_outdated(), is_abandoned || phase == Phase::Demoted);
         assert_eq!(facts.gaps, known.gaps);
-        known.drop_level_13_fields();
-        assert!(known.gaps.is_empty());
+    }
+}
+
+impl FollowState {
+    /// Returns this state with only the fields that release 0.4.0 has stored.
+    pub(crate) fn stored_by_release_0_4(&self) -> FollowState {
+        FollowState {
+            successor: self.successor.as_ref().map(Ticket::stored),
+            lineage: None,
+            lineage_generation: 0,
+            divergence_reason: String::new(),
+            rival_revision: 0,
+            rivals: Vec::new(),
+            is_detached: false,
+            retired_secrets: 0,
+            gaps: Vec::new(),
+            previous_source_id: String::new(),
+            omissions: Vec::new(),
+            fenced_attempt: 0,
+            precedes_fence: false,
+            has_new_source: false,
+            current_at_ms: 0,
+            copied_requests: 0,
+            ..self.clone()
+        }
     }
 }

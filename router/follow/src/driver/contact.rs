@@ -42,9 +42,6 @@ impl Work<'_> {
         let own = self.follower.own_history();
         let mut adopted = before.clone();
         adopted.adopt_lineage(head, own);
-        if !self.follower.has_level_13(before) {
-            adopted.drop_level_13_fields();
-        }
         // A new copy takes the lineage when it is complete.
         if adopted == *before || !self.task.phase().replicates() || self.has_recovered() {
             return Ok(());

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_driver_continues_the_lag_at_either_format_level() {
+    fn a_new_driver_continues_the_lag_with_or_without_a_checkpoint() {
         let lag = |state: &FollowState| state.inherited_lag(Duration::from_secs(1), 9000).as_secs();
         let mut state = FollowState {
             phase: Phase::Stopped.into(),
@@ -123,7 +123,7 @@ mod tests {
             ..FollowState::default()
         };
         assert_eq!(lag(&state), 7);
-        state.drop_level_13_fields();
+        state.current_at_ms = 0;
         assert_eq!((lag(&state), state.lag_bound(9000)), (5, None));
         state.problem_since_ms = 0;
         assert_eq!(lag(&state), 1);

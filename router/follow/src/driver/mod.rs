@@ -336,8 +336,8 @@ impl Work<'_> {
         let metadata = source.accounts().await?;
         let is_standby = self.task.source_kind() == Some(SourceKind::Caucus);
         crate::accounts::copy(self.follower, self.driver.number, &metadata, !is_standby).await?;
-        let (omissions, known) = (source.omissions().await, self.follower.state());
-        if known.omissions != omissions && self.follower.has_level_13(&known) {
+        let omissions = source.omissions().await;
+        if self.follower.state().omissions != omissions {
             self.update(|state| state.omissions.clone_from(&omissions))
                 .await?;
         }

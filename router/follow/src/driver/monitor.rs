@@ -168,7 +168,7 @@ impl Work<'_> {
         if retains {
             source.retain(self.follower.id(), Some(frontier)).await?;
         }
-        // A successor that runs release 0.4.0 reports the start of its copy as its floor.
+        // A successor that release 0.4.0 has promoted reports the start of its copy as its floor.
         let known = self.follower.current_accounts().await?;
         let shared = known.accounts().following().shared_floor(head.floor);
         let wanted = shared.min(frontier);

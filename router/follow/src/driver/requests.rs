@@ -8,7 +8,7 @@ use caucus_api::IngestStep;
 use caucus_api::shard::{CopiedRequests, MovedRequest, RequestCursor};
 use caucus_api::standby::{ANY_VNODE, PrimaryRequests};
 use caucus_ring::wire::RuleEntry;
-use caucus_ring::{ClusterMap, FormatLevel, GroupId, Vnode};
+use caucus_ring::{ClusterMap, GroupId, Vnode};
 use futures::future::try_join_all;
 use metrics::counter;
 use tokio::time::{Instant, timeout};
@@ -24,8 +24,6 @@ const ENTRY_ITEMS_MAX: usize = 1000;
 const BATCH_ITEMS_MAX: usize = 64_000;
 /// The number of broadcast records that a transfer remembers.
 const BROADCASTS_MAX: usize = 100_000;
-/// The number of earlier records that are broadcast below format level 14, where each takes memory in every group.
-const LEGACY_RECORDS_MAX: usize = 100_000;
 /// No further round before the fence follows a round of this duration.
 const SHORT_ROUND: Duration = Duration::from_secs(1);
 /// The maximum wait for the changes that the records of a page acknowledge.
@@ -66,11 +64,8 @@ impl Work<'_> {
         }
     }
 
-    /// Copies the records that the transfer lacks, if both clusters have format level 13.
+    /// Copies the records that the transfer lacks.
     async fn copy_requests(self, transfer: &mut RequestTransfer) -> FollowResult {
-        if !self.follower.has_level_13(self.task) {
-            return Ok(());
-        }
         let source = self.source()?;
         let index = source.requests().await?;
         if index.groups.is_empty() {
@@ -87,27 +82,14 @@ impl Work<'_> {
             groups.ingester.forget_requests().await?;
         }
         let is_routed = routes_alike(&index, groups.ingester.map());
-        let is_on_disk = groups
-            .ingester
-            .map()
-            .pending()
-            .supports(FormatLevel::Release0_6);
         drop(groups);
-        let newest = match is_routed || is_on_disk {
-            true => 0,
-            false => LEGACY_RECORDS_MAX.div_ceil(index.groups.len()) as u32,
-        };
         let mut unfinished = index.groups;
         transfer.identity = index.identity;
         while !unfinished.is_empty() {
             let mut reads = Vec::new();
             for &group in &unfinished {
                 let known = transfer.cursors.get(&group).copied().unwrap_or_default();
-                reads.push(source.request_page(RequestCursor {
-                    group,
-                    newest,
-                    ..known
-                }));
+                reads.push(source.request_page(RequestCursor { group, ..known }));
             }
             let (pages, mut requests) = (try_join_all(reads).await?, Vec::new());
             for (group, page) in std::mem::take(&mut unfinished).into_iter().zip(pages) {
@@ -138,7 +120,7 @@ impl Work<'_> {
         let is_due = transfer
             .progress_due_at
             .is_some_and(|at| at <= Instant::now());
-        if is_due && self.follower.has_level_14() {
+        if is_due {
             let copied = transfer.copied;
             self.update(|state| state.copied_requests = copied).await?;
             transfer.progress_due_at = Some(Instant::now() + PROGRESS_EVERY);

@@ -89,7 +89,7 @@ impl FollowState {
         }
     }
 
-    /// The rule of format level 12.
+    /// The rule for clusters without a common lineage, such as those whose states release 0.4.0 has stored.
     fn succession_by_counters(&self, ticket: &Ticket) -> Succession {
         let is_follower = !self.phase().accepts_writes() && self.successor.is_none();
         if ticket.promotions <= self.promotions || is_follower {

@@ -61,7 +61,7 @@ impl LineageSite {
 
     /// Returns the cluster as release 0.4.0 would have left it.
     fn upgraded(mut self) -> LineageSite {
-        self.state.drop_level_13_fields();
+        self.state = self.state.stored_by_release_0_4();
         self
     }
 
@@ -179,7 +179,7 @@ fn restores_and_recoveries_are_forks() {
 }
 
 #[test]
-fn a_hand_over_of_level_12_completes_with_either_side_upgraded() {
+fn a_hand_over_that_release_0_4_has_begun_completes() {
     for (phase, skips_to, expected) in [
         (Phase::Demoting, 0, Follows),
         (Phase::Demoted, 0, Follows),
@@ -209,7 +209,7 @@ fn a_hand_over_of_level_12_completes_with_either_side_upgraded() {
 }
 
 #[test]
-fn a_follower_of_level_12_continues_in_every_phase() {
+fn a_follower_that_release_0_4_has_stored_continues_in_every_phase() {
     let source = origin(9).standby(1).promoted(5, 0);
     for phase in Phase::ALL {
         let mut state = source.standby(2).upgraded().state;
@@ -217,9 +217,13 @@ fn a_follower_of_level_12_continues_in_every_phase() {
         assert_eq!(state.find_divergence(&source.head(), 10), None);
         assert_eq!(state.divergence(), None);
     }
-    let mut older = source.head();
-    older.standing = SourceStanding::default();
-    assert_eq!(source.standby(2).state.find_divergence(&older, 10), None);
+    let mut copy = source.standby(2).upgraded();
+    assert!(copy.resumes_from(&source, 10));
+    copy.state.adopt_lineage(&source.head(), copy.own);
+    assert_eq!(copy.state, source.standby(2).state);
+    let mut without_lineage = source.head();
+    without_lineage.standing = SourceStanding::default();
+    assert_eq!(copy.state.find_divergence(&without_lineage, 10), None);
     // An upgrade also separates two primaries that the counters have left.
     let stuck = origin(1).standby(2).promoted(10, 1000).upgraded();
     assert_eq!(source.upgraded().learns_of(&stuck), Deposed(10));
@@ -270,13 +274,10 @@ fn a_forced_promotion_exceeds_every_known_branch() {
 }
 
 #[test]
-fn a_deposed_source_of_either_level_is_stale() {
+fn a_deposed_or_cut_off_source_is_stale() {
     let is_stale = |head: &PrimaryHead| Some(SourceStanding::of(head)?.staleness().is_some());
     let mut head = PrimaryHead::default();
     assert_eq!(is_stale(&head), Some(false));
-    head.blockers = vec!["the source is not a primary, but deposed: see there".to_owned()];
-    assert_eq!(is_stale(&head), Some(true));
-    head.blockers.clear();
     for (standing, expected) in [
         (b"\x10\x0a", Some(true)),
         (b"\x20\x01", Some(true)),
@@ -289,8 +290,8 @@ fn a_deposed_source_of_either_level_is_stale() {
 }
 
 #[test]
-fn the_lineage_keeps_its_bytes_and_requires_level_13() {
-    let mut state = FollowState {
+fn the_lineage_keeps_its_bytes() {
+    let state = FollowState {
         lineage: Some(DataLineage {
             forks: Lineage::default().forked(1, ForkKind::Origin, 2),
             forced_to: 3,
@@ -303,8 +304,6 @@ fn the_lineage_keeps_its_bytes_and_requires_level_13() {
     let bytes = b"\x5a\0\xaa\x01\x13\x0a\x0f\x0a\x0d\x09\x01\0\0\0\0\0\0\0\x10\x04\x18\x02\x10\x03\
         \xb0\x01\x04\xba\x01\x01d\xc0\x01\x05";
     assert_eq!(state.encode_to_vec(), bytes);
-    state.drop_level_13_fields();
-    assert_eq!(state, FollowState::default());
 }
 
 fn options_of(host: &str) -> SourceOptions {
@@ -320,11 +319,10 @@ fn options_of(host: &str) -> SourceOptions {
 fn a_deposed_cluster_that_is_forced_deposes_its_successor() {
     let (mut first, mut second) = (origin(1), origin(1).standby(2).promoted(10, 1000));
     first.state.depose(&second.ticket(), &options_of("b"), 10);
-    let mut ended = [(); 3].map(|()| first.state.clone());
+    let mut ended = [(); 2].map(|()| first.state.clone());
     ended[0].enter(Phase::Copying);
     ended[0].count_retired_secrets(&first.state);
     ended[1].leave_lineage(first.own);
-    ended[2].drop_level_13_fields();
     assert!(ended[0].retired_secrets == 1 && !ended.iter().any(FollowState::has_hand_over));
 
     let mut first = first.promoted(12, 2000);
@@ -373,6 +371,5 @@ fn a_restored_cluster_is_a_branch_of_its_backup() {
                 .is_some()
         );
         assert_eq!(restored.learns_of(&forced), Deposed(10));
-        assert_eq!(restored.upgraded().state, FollowState::default());
     }
 }

@@ -12,6 +12,7 @@ use http_body_util::BodyExt as _;
 use hyper::Method;
 use hyper::body::Incoming;
 use prost::Message;
+use serde::Deserialize;
 use tokio::time::timeout;
 
 use crate::{SourceError, SourceOptions};
@@ -20,9 +21,9 @@ use crate::{SourceError, SourceOptions};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// The error code for a request that names another history than the primary's.
 const OTHER_HISTORY: &str = "stale_plan";
-/// The refusal for a route that the source lacks.
-pub(super) const UNKNOWN_ROUTE: &str =
-    "the source runs a release without standbys: upgrade it first";
+/// The remedy for a source below the lowest supported format level.
+pub(super) const UPGRADE_REMEDY: &str =
+    "upgrade the source's nodes, and run `caucus cluster upgrade` there";
 
 /// The endpoints of a primary. The password accompanies each request, so there is no token that could expire.
 pub(super) struct PrimaryConnection {
@@ -84,6 +85,20 @@ impl PrimaryConnection {
 
     fn history(&self) -> MutexGuard<'_, String> {
         self.history.lock().expect("the mutex is not poisoned")
+    }
+
+    /// Returns the format level of the primary's cluster.
+    pub(super) async fn format_level(&self) -> Result<u32, SourceError> {
+        #[derive(Deserialize)]
+        struct ClusterLevel {
+            level: u32,
+        }
+
+        let request = Ask::new(Method::GET, "/v1/cluster".to_owned()).fail_fast();
+        let endpoint = self.endpoints.in_use();
+        let response = self.endpoints.send_for::<ClusterLevel>(&request).await;
+        let cluster = response.map_err(|error| self.failed(endpoint, &error))?;
+        Ok(cluster.level)
     }
 
     pub(super) async fn get<R: Message + Default>(&self, route: &str) -> Result<R, SourceError> {
@@ -168,7 +183,9 @@ pub(super) fn classify(error: &Error) -> SourceError {
     SourceError::Refused(match problem.code.as_str() {
         "compacted" => return SourceError::Compacted,
         _ if problem.retryable => return SourceError::Unavailable(problem.to_string()),
-        "not_found" => UNKNOWN_ROUTE.to_owned(),
+        "not_found" | "mixed_versions" => {
+            format!("the source is too old to have a standby: {UPGRADE_REMEDY}")
+        }
         "not_signed_in" | "permission_denied" => format!(
             "the source requires a user with the `admin` privilege and read permission on all keys: {detail}"
         ),

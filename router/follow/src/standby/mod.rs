@@ -16,12 +16,13 @@ use caucus_api::shard::{Item, MovedLease, RequestCursor, RequestPage};
 use caucus_api::standby::{
     PrimaryAccounts, PrimaryDemoted, PrimaryHead, PrimaryLeases, PrimaryRequests,
 };
+use caucus_ring::FormatLevel;
 use caucus_ring::wire::RuleEntry;
 use caucus_sdk::encoded;
 use prost::Message;
 use tokio::sync::Mutex;
 
-use self::connection::PrimaryConnection;
+use self::connection::{PrimaryConnection, UPGRADE_REMEDY};
 use crate::{
     ChangeBatch, Source, SourceError, SourceHead, SourceKind, SourceLease, SourceOptions,
     SourceResult, SourceStanding, SourceStream, Ticket,
@@ -42,6 +43,8 @@ pub struct PromotionStep {
 pub struct PrimarySource {
     connection: Arc<PrimaryConnection>,
     options: SourceOptions,
+    /// The ID of the last history whose cluster had a supported format level. A level never decreases.
+    supported_history: Mutex<String>,
     /// The last accounts, with their tag.
     accounts: Mutex<(String, Arc<ClusterMetadata>)>,
 }
@@ -52,6 +55,7 @@ impl PrimarySource {
         Ok(PrimarySource {
             connection: Arc::new(PrimaryConnection::new(options)?),
             options: options.clone(),
+            supported_history: Mutex::default(),
             accounts: Mutex::default(),
         })
     }
@@ -68,8 +72,28 @@ impl PrimarySource {
         if head.id.is_empty() {
             return Err(connection::malformed("it has no cluster ID"));
         }
+        self.check_level(&head.id).await?;
         self.connection.expect_history(head.id.clone());
         Ok(head)
+    }
+
+    /// Refuses a primary below [`FormatLevel::FLOOR`]. The driver reads a head before it copies or deletes anything, and
+    /// retries after a refusal, so a standby keeps its data and resumes after the primary's upgrade.
+    ///
+    /// The steps that lift a fence or depose a primary read no head, because they must also reach an outdated one.
+    async fn check_level(&self, history: &str) -> Result<(), SourceError> {
+        if *self.supported_history.lock().await == history {
+            return Ok(());
+        }
+        let level = self.connection.format_level().await?;
+        let floor = FormatLevel::FLOOR.number();
+        if level < floor {
+            return Err(SourceError::Refused(format!(
+                "the source is at format level {level}, and a standby requires level {floor}: {UPGRADE_REMEDY}"
+            )));
+        }
+        history.clone_into(&mut *self.supported_history.lock().await);
+        Ok(())
     }
 
     async fn step<R: Message + Default>(
@@ -162,13 +186,7 @@ impl Source for PrimarySource {
     fn requests(&self) -> SourceResult<'_, PrimaryRequests> {
         Box::pin(async move {
             let route = format!("retries?{}", self.connection.history_param());
-            match self.connection.get::<PrimaryRequests>(&route).await {
-                // The primary runs release 0.4.0.
-                Err(SourceError::Refused(why)) if why == connection::UNKNOWN_ROUTE => {
-                    Ok(PrimaryRequests::default())
-                }
-                response => response,
-            }
+            self.connection.get(&route).await
         })
     }
 
@@ -207,9 +225,8 @@ impl Source for PrimarySource {
     }
 
     fn hand_over<'a>(&'a self, ticket: &'a Ticket) -> SourceResult<'a, ()> {
-        // From format level 13, a deposed primary needs the credentials for its own forced promotion.
-        let is_needed = ticket.diverged_at == 0 || ticket.lineage.is_some();
-        let successor = is_needed.then(|| self.reversed_options(ticket));
+        // A deposed primary needs the credentials too, for its own forced promotion.
+        let successor = Some(self.reversed_options(ticket));
         Box::pin(self.step::<()>("hand-over", ticket, successor))
     }
 }

@@ -154,6 +154,48 @@ async fn a_broken_copy_resumes_after_its_last_page() {
     assert_eq!(serving.await.unwrap()[1], resumed);
 }
 
+fn head_of(id: &str) -> BytesMut {
+    let head = PrimaryHead {
+        id: id.to_owned(),
+        ..PrimaryHead::default()
+    };
+    head.encode_to_vec()[..].into()
+}
+
+fn cluster_at(level: u32) -> BytesMut {
+    format!(r#"{{"epoch": 7, "level": {level}}}"#)[..].into()
+}
+
+#[tokio::test]
+async fn a_source_below_the_floor_is_refused_until_its_upgrade() {
+    let floor = FormatLevel::FLOOR.number();
+    let bodies = [
+        vec![head_of("a-0"), cluster_at(floor - 1)],
+        vec![head_of("a-0"), cluster_at(floor)],
+        // The level of a supported source is read only once.
+        vec![head_of("a-0")],
+        // Another cluster has taken the address.
+        vec![head_of("b-0"), cluster_at(floor - 2)],
+    ];
+    let (source, serving) = primary(bodies.concat()).await;
+    let refusal = |level: u32| {
+        Err(SourceError::Refused(format!(
+            "the source is at format level {level}, and a standby requires level {floor}: upgrade the source's nodes, \
+             and run `caucus cluster upgrade` there"
+        )))
+    };
+    let accepted = || Ok("a-0".to_owned());
+    for expected in [
+        refusal(floor - 1),
+        accepted(),
+        accepted(),
+        refusal(floor - 2),
+    ] {
+        assert_eq!(source.head(1).await.map(|head| head.id), expected);
+    }
+    assert_eq!(serving.await.unwrap()[1], "GET /v1/cluster HTTP/1.1");
+}
+
 #[test]
 fn a_restoring_primary_is_not_called_unresponsive() {
     let detail = "a restore or import is unfinished in the source";
@@ -177,7 +219,8 @@ fn errors_name_their_remedy() {
     assert_eq!(error("compacted", false), SourceError::Compacted);
     assert!(matches!(error("busy", true), SourceError::Unavailable(_)));
     for (code, text) in [
-        ("not_found", "upgrade it"),
+        ("not_found", "`caucus cluster upgrade`"),
+        ("mixed_versions", "`caucus cluster upgrade`"),
         ("not_signed_in", "`admin`"),
         ("404 Not Found", "not a Caucus cluster"),
         ("invalid_request", "why"),

@@ -6,6 +6,7 @@ mod clients;
 mod demoted;
 mod losses;
 mod migration;
+mod old_source;
 mod promotion;
 mod replication;
 mod secrets;
