@@ -5,18 +5,17 @@ use std::time::Duration;
 
 use caucus_access::Frontend;
 use caucus_metrics::BackgroundTask;
-use caucus_ring::{FormatLevel, NodeId};
+use caucus_ring::NodeId;
 use caucus_sync::Backoff;
 use tokio::time::sleep;
 
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs `repair` at once, and then at intervals unless the placement leader does. A failed run is retried sooner.
-/// Every router knows the repair from the format level `since`.
 pub(crate) async fn repair_periodically<E: Display, F: Future<Output = Result<(), E>>>(
     system: &Frontend,
     task: BackgroundTask,
-    (interval, since): (Duration, FormatLevel),
+    interval: Duration,
     repair: impl Fn() -> F,
 ) {
     loop {
@@ -29,19 +28,17 @@ pub(crate) async fn repair_periodically<E: Display, F: Future<Output = Result<()
             Backoff::jitter(RETRY_DELAY)
         })
         .await;
-        while is_repaired && is_left_to_leader(system, since) {
+        while is_repaired && is_left_to_leader(system) {
             sleep(interval).await;
         }
     }
 }
 
 /// Whether another node leads the placement group and runs the repairs.
-fn is_left_to_leader(system: &Frontend, since: FormatLevel) -> bool {
+fn is_left_to_leader(system: &Frontend) -> bool {
     let leader = NodeId(system.placement_facts().leader as u32);
     let Some(map) = system.map() else {
         return false;
     };
-    system.supports(since)
-        && system.local_node() != Some(leader)
-        && map.node(leader).is_some_and(|node| node.roles.router)
+    system.local_node() != Some(leader) && map.node(leader).is_some_and(|node| node.roles.router)
 }

@@ -18,7 +18,7 @@ use caucus_api::range::RESPONSES;
 use caucus_api::shard::{Put, Remove, Span};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_metrics::BackgroundTask;
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::{Error, Listing};
 use prost::Message;
 use tokio::time::{Instant, sleep};
@@ -195,13 +195,7 @@ pub async fn sweep_periodically(frontend: Frontend) {
     sleep(FIRST_SWEEP_DELAY).await;
     let system = frontend.as_system().exempt_from_quotas();
     let task = BackgroundTask::RecordedResponses;
-    repair_periodically(
-        &system,
-        task,
-        (SWEEP_INTERVAL, FormatLevel::Release0_6),
-        || sweep(&system),
-    )
-    .await;
+    repair_periodically(&system, task, SWEEP_INTERVAL, || sweep(&system)).await;
 }
 
 async fn sweep(system: &Frontend) -> Result<(), Error> {

@@ -9,14 +9,12 @@ use caucus_api::txn::TxnBuilder;
 use caucus_recipes::Freshness;
 use caucus_recipes::barriers;
 use caucus_recipes::config::{ConfigWatch, Path};
-use caucus_recipes::elections::{self, Candidacy};
 use caucus_recipes::responses;
-use caucus_recipes::services::{self, Health, Instance, Status, check};
+use caucus_recipes::services::{self, Health, Instance, Status};
 use caucus_recipes::topics;
 use caucus_ring::Revision;
 use caucus_router::{Completion, Listing};
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use crate::assembly::CLOCK_SKEW_MS;
 use crate::disconnects::node::InProcessNode;
@@ -58,51 +56,6 @@ async fn cancel_parties() {
         let leases = node.serving().router.leases(deadline()).await.unwrap();
         assert_eq!(leases.len(), remaining_leases);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_checker_keeps_its_leadership_after_a_long_campaign_and_resigns_at_shutdown() {
-    const ELECTION: &str = "checks-all";
-    let node = InProcessNode::start(&Default::default()).await;
-    let system = node.frontend.as_system();
-    let candidacy = Candidacy {
-        ttl_s: 600,
-        wait: None,
-        value: Default::default(),
-        content_type: String::new(),
-        lease: None,
-    };
-    let first = elections::campaign(&system, ELECTION, &candidacy, None, deadline());
-    let first = first.await.unwrap();
-    let (campaigner, stop) = (system.clone(), CancellationToken::new());
-    let campaign = tokio::spawn({
-        let stop = stop.clone();
-        async move { check::campaign_for_checks(&campaigner, &Default::default(), &stop).await }
-    });
-    // These changes would end an unread watch of the index.
-    for _ in 0..60 {
-        sleep(STEP).await;
-        let txn = TxnBuilder::new().put(&"/@checks/all/web\0a".into(), Put::default());
-        system.execute(txn, None, deadline()).await.unwrap();
-    }
-    let resigned = elections::resign(
-        &system,
-        ELECTION,
-        (&first.key, first.token),
-        None,
-        deadline(),
-    );
-    let resigned = resigned.await.unwrap();
-    sleep(5 * STEP).await;
-    let queue = elections::queue(ELECTION);
-    let (leader, _) = elections::leader(&system, &queue, deadline())
-        .await
-        .unwrap();
-    assert!(leader.unwrap().record.create_revision < resigned.0);
-    stop.cancel();
-    campaign.await.unwrap();
-    let leader = elections::leader(&system, &queue, deadline()).await;
-    assert!(leader.unwrap().0.is_none());
 }
 
 #[tokio::test(start_paused = true)]

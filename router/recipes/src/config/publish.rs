@@ -9,7 +9,7 @@ use caucus_api::limits::TXN_OPERATIONS_MAX;
 use caucus_api::shard::range_read::Order;
 use caucus_api::shard::{Put, RangeRead, Record, Span};
 use caucus_api::txn::{TxnBuilder, below, only};
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::{IdempotencyKey, LatchMode};
 use tokio::time::Instant;
 
@@ -211,10 +211,9 @@ pub async fn publish(
             known.schemas.validate(frontend, &values, deadline).await?;
             validated = known.schemas.clone();
         }
-        let records_user = frontend.supports(FormatLevel::Release0_6);
         let origin = VersionOrigin {
             publication,
-            user: frontend.user_name().filter(|_| records_user),
+            user: frontend.user_name(),
             time_ms: (frontend.options().unix_ms)(),
         };
         let steps = write(&origin, name, &known);

@@ -19,7 +19,7 @@ pub struct Meta {
     /// The author.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub author: String,
-    /// The authenticated user who published the version, from format level 14. Earlier releases ignore the field.
+    /// The authenticated user who published the version. Releases before 0.6.0 have not stored it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// The reason for the publication.
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metadata_without_a_user_keeps_the_encoding_of_format_level_13() {
+    fn metadata_without_a_user_keeps_the_encoding_of_earlier_releases() {
         let old = r#"{"version":2,"oldest":1,"author":"a","time_ms":3,"deleted":false}"#;
         let mut meta: Meta = serde_json::from_str(old).unwrap();
         assert_eq!(serde_json::to_string(&meta).unwrap(), old);

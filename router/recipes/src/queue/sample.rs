@@ -8,7 +8,7 @@ use caucus_access::{AuthAction, Frontend};
 use caucus_api::shard::{Item, RangeRead};
 use caucus_api::txn::{TxnBuilder, below, only};
 use caucus_metrics::BackgroundTask;
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::Listing;
 use caucus_sync::Mutex;
 use tokio::time::Instant;
@@ -66,8 +66,8 @@ impl<'a> QueueSampler<'a> {
             count_only: self.is_shared,
             limit: SAMPLE_ENTRIES as u64,
             uncounted: true,
-            // From this level on, only the responding replica reads the queue.
-            aside: self.frontend.supports(FormatLevel::Settle),
+            // Only the responding replica reads the queue.
+            aside: true,
             ..RangeRead::default()
         }
     }

@@ -2,7 +2,7 @@
 
 use caucus_access::{Frontend, Upkeep};
 use caucus_api::txn::TxnBuilder;
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::LeaseError;
 use tokio::time::Instant;
 
@@ -160,9 +160,6 @@ pub async fn set_maintenance(
         let (found, _) = keys.find(update.reader(), deadline).await?;
         found.check_owner(registered)?;
         let mut current = found.reported(id).ok_or(Error::NotFound)?;
-        if maintenance.is_some() && !frontend.supports(FormatLevel::Release0_6) {
-            return Err(Error::MixedVersions);
-        }
         if !update.may_write().await {
             continue;
         }

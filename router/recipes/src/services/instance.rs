@@ -5,11 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::InstanceOptions;
 use crate::Written;
+use crate::written::decode_with_metadata;
 
-/// The TTL of the checker's lease, in seconds.
-pub(super) const CHECKER_LEASE_S: u64 = 10;
-/// The seconds until a failed checker has a successor. An election in the group of its lease can restart that TTL.
-const CHECKER_FAILOVER_S: u64 = 2 * CHECKER_LEASE_S;
+/// The seconds that the leases of a checked instance allow for a failed owner of its check to get a successor.
+const CHECKER_FAILOVER_S: u64 = 20;
 
 /// An instance of a service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -43,7 +42,7 @@ pub struct Instance {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct InstanceCheck {
-    /// The probe as release 0.5 knows it. [`Instance::probe_target`] returns the probe to run.
+    /// The basic probe, which the options can replace. [`Instance::probe_target`] returns the probe to run.
     #[serde(flatten)]
     pub probe: Probe,
     /// The interval in seconds.
@@ -123,7 +122,7 @@ impl Instance {
 
     /// Decodes a registration, with default options.
     pub(super) fn read(record: &Record) -> Option<Instance> {
-        serde_json::from_slice(&record.value).ok()
+        decode_with_metadata(&record.value)
     }
 }
 

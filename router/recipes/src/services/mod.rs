@@ -5,15 +5,13 @@
 //!  /@service/name/i/id    the instance, under a lease of its TTL plus the time that it may stay critical
 //!  /@service/name/h/id    its health, under a lease of its TTL; without this key the instance is critical
 //!  /@service/name/w/id    why it is critical, under the instance's lease; without this key its heartbeats stopped
-//!  /@checks/all/name,id   the index of checked instances, only below format level 14
 //! ```
 //!
 //! An instance sends heartbeats, or a node checks it ([`check`]); both renew the two leases. Without renewal, the
 //! health key expires first and the instance is listed as critical. If it stays critical for too long, the instance
 //! expires too. No other monitor is needed.
 //!
-//! Release 0.5 drops an instance whose `i/` record has an unknown field, and ignores `e/`. That key exists from format
-//! level 14, and sorts first, so that a scan knows the options when it reaches the instance.
+//! The key `e/` sorts first, so that a scan knows the options when it reaches the instance.
 
 pub mod check;
 pub mod discovery;
@@ -55,12 +53,6 @@ pub enum Error {
     /// The request names a registration, and the one with this revision holds the ID.
     #[error("the instance belongs to the registration with revision {0}")]
     Superseded(u64),
-    /// The request needs a format level that the cluster has not reached.
-    #[error(
-        "maintenance, weights, thresholds, and checks over HTTPS, gRPC or another port require format level 14; \
-         finalize the upgrade first"
-    )]
-    MixedVersions,
     /// Concurrent updates of the instance conflicted repeatedly.
     #[error("the instance is being modified concurrently")]
     Contended,

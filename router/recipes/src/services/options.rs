@@ -1,4 +1,4 @@
-//! The options of an instance that release 0.5 does not know, and the probe that results from them.
+//! The options of an instance that have their own key, and the probe that results from them.
 
 use caucus_api::shard::Record;
 use serde::{Deserialize, Serialize};
@@ -27,8 +27,7 @@ pub struct InstanceOptions {
     pub maintenance: Option<Maintenance>,
 }
 
-/// A probe over TLS, over gRPC or on another port. The instance's own record has a [`Probe::Tcp`] for the same port,
-/// which release 0.5 runs instead.
+/// A probe over TLS, over gRPC or on another port. The instance's own record has a [`Probe::Tcp`] for the same port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExtendedProbe {
     /// The request that the probe sends.

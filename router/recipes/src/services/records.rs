@@ -74,7 +74,7 @@ impl InstanceKeys {
 /// The value of `h/` and `w/`. The reported health selects the key and its lease, also during a maintenance.
 #[derive(PartialEq, Serialize, Deserialize)]
 pub(super) struct StoredHealth {
-    /// The health that readers see, including those of release 0.5.
+    /// The health that readers see.
     #[serde(flatten)]
     shown: Health,
     /// The reported health, during a maintenance.
@@ -146,10 +146,6 @@ impl InstanceRecords {
         let options = self.options.as_ref().map(InstanceOptions::read);
         instance.options = options.unwrap_or_default();
         Some(instance)
-    }
-
-    pub(super) fn has_check(&self) -> bool {
-        self.instance().is_some_and(|it| it.check.is_some())
     }
 
     pub(super) fn stored_health(&self) -> Option<StoredHealth> {

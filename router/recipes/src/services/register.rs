@@ -1,15 +1,14 @@
 //! Registration and deregistration of instances.
 
-use caucus_access::{AuthAction, Frontend, Upkeep};
+use caucus_access::{Frontend, Upkeep};
 use caucus_api::txn::TxnBuilder;
-use caucus_ring::{FormatLevel, Revision};
-use caucus_router::{Completion, Outcome};
+use caucus_ring::Revision;
+use caucus_router::Completion;
 use futures::future::{BoxFuture, FutureExt as _};
 use tokio::time::Instant;
 
 use super::records::{InstanceKeys, InstanceRecords, StoredHealth};
-use super::{Error, Health, Instance, InstanceOptions, Status, index};
-use crate::after_write;
+use super::{Error, Health, Instance, InstanceOptions, Status};
 use crate::stored::encode;
 
 /// Registers or replaces an instance, and returns the revision that identifies the registration. `health` applies until
@@ -28,9 +27,6 @@ pub async fn register(
     let mut update = frontend.update_of(&keys.health, deadline);
     while update.next_attempt().await {
         let (found, _) = keys.find(update.reader(), deadline).await?;
-        if has_options && !frontend.supports(FormatLevel::Release0_6) {
-            return Err(Error::MixedVersions);
-        }
         if must_exist == Some(found.instance.is_none()) {
             return Ok(None);
         }
@@ -42,38 +38,27 @@ pub async fn register(
             instance.lease_s(),
             health.is_alive().then_some(instance.health_lease_s()),
         ];
-        let (grants, [lease, alive]) = draw_leases(frontend, &keys, ttls, deadline).await?;
-        let write = |mut steps: TxnBuilder| {
-            if has_options {
-                steps = keys.write_options(steps, &options, lease);
-            }
-            let steps = found.if_unchanged(steps, &keys);
-            let steps = steps.put(&keys.instance, encode(instance, lease));
-            match health.is_alive() {
-                true => steps.remove(&keys.why).put(&keys.health, health.put(alive)),
-                false => steps.remove(&keys.health).put(&keys.why, health.put(lease)),
-            }
-        };
-        // A registration without options needs no permission for the key of the earlier ones.
-        let inherited = |steps: TxnBuilder| match !has_options && found.options.is_some() {
-            true => keys.write_options(steps, &options, lease),
-            false => steps,
+        let (mut steps, [lease, alive]) = draw_leases(frontend, &keys, ttls, deadline).await?;
+        let mut system = TxnBuilder::new();
+        if has_options {
+            steps = keys.write_options(steps, &options, lease);
+        } else if found.options.is_some() {
+            // A registration without options needs no permission for the key of the earlier ones.
+            system = keys.write_options(system, &options, lease);
+        }
+        let steps = found.if_unchanged(steps, &keys);
+        let steps = steps.put(&keys.instance, encode(instance, lease));
+        let steps = if health.is_alive() {
+            steps.remove(&keys.why).put(&keys.health, health.put(alive))
+        } else {
+            steps.remove(&keys.health).put(&keys.why, health.put(lease))
         };
         let writer = frontend.clone();
-        let has_check = instance.check.is_some() || found.has_check();
-        let storing = if has_check && index::is_maintained(frontend) {
-            let entry = index::update(service, id, instance.check.as_ref().map(|_| lease));
-            let steps = [grants, write(TxnBuilder::new()), inherited(entry)];
-            async move { store_with_index(&writer, steps, [lease, alive], deadline).await }.boxed()
-        } else {
-            let (steps, system) = (write(grants), inherited(TxnBuilder::new()));
-            let storing = async move {
-                let done = writer.execute_with_index(steps, system, deadline).await?;
-                Ok::<_, Error>((done.held && done.problem.is_none()).then_some(done.revision))
-            };
-            storing.boxed()
+        let storing = async move {
+            let done = writer.execute_with_index(steps, system, deadline).await?;
+            Ok::<_, Error>((done.held && done.problem.is_none()).then_some(done.revision))
         };
-        let stored = write_and_revoke(frontend, storing, found.leases(), deadline).await?;
+        let stored = write_and_revoke(frontend, storing.boxed(), found.leases(), deadline).await?;
         if stored.is_some() {
             return Ok(stored);
         }
@@ -147,50 +132,6 @@ async fn draw_leases(
     Ok((grants, ids))
 }
 
-/// Writes an instance and its index entry in one transaction. Returns `None` after a conflict. A cross-group transaction
-/// cannot grant leases, so the grants come first. After a crash, these leases expire without keys.
-async fn store_with_index(
-    frontend: &Frontend,
-    [grants, steps, entry]: [TxnBuilder; 3],
-    leases: [u64; 2],
-    deadline: Instant,
-) -> Result<Option<Revision>, Error> {
-    if leases != [0; 2] {
-        let txn = steps.clone().build();
-        frontend.allow(AuthAction::Txn(&txn), deadline).await?;
-        let granted = frontend.execute(grants, None, deadline).await?;
-        if granted.problem.is_some() {
-            return Ok(None);
-        }
-    }
-    // Below level 13, a group that has moved a vnode refuses the leased puts of another participant. The entry then
-    // follows the instance, and the reconciliation of the index covers a crash between the two.
-    let (entry, later) = match frontend.supports(FormatLevel::Release0_5) {
-        true => (entry, None),
-        false => (TxnBuilder::new(), Some(entry)),
-    };
-    let refused = match frontend.execute_with_index(steps, entry, deadline).await {
-        Ok(done) if done.held && done.problem.is_none() => {
-            if let Some(entry) = later {
-                let system = frontend.as_system().exempt_from_quotas();
-                let indexed = system.execute(entry, None, deadline).await;
-                indexed.map_err(after_write)?;
-            }
-            return Ok(Some(done.revision));
-        }
-        Ok(_) => Ok(None),
-        Err(error) if error.outcome == Outcome::NotApplied => Err(error.into()),
-        Err(error) => return Err(error.into()),
-    };
-    for lease in leases {
-        if lease != 0 {
-            // If this fails, the lease expires.
-            _ = frontend.revoke_released(lease, deadline).await;
-        }
-    }
-    refused
-}
-
 /// Removes an instance. `registered` restricts the request to the registration with that revision.
 pub async fn deregister(
     frontend: &Frontend,
@@ -213,14 +154,10 @@ pub async fn deregister(
             .remove(&keys.instance)
             .remove(&keys.health)
             .remove(&keys.why);
-        let entry = match found.has_check() && index::is_maintained(frontend) {
-            true => index::update(service, id, None),
-            false => TxnBuilder::new(),
-        };
-        let entry = entry.remove(&keys.options);
+        let system = TxnBuilder::new().remove(&keys.options);
         let writer = frontend.clone();
         let removing = async move {
-            let done = writer.execute_with_index(steps, entry, deadline).await?;
+            let done = writer.execute_with_index(steps, system, deadline).await?;
             Ok::<_, Error>(done.held.then_some(done.store))
         };
         let removed =

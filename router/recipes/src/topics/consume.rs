@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_access::Frontend;
-use caucus_ring::FormatLevel;
 use caucus_router::watch::Event;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -269,9 +268,7 @@ pub async fn fetch(
         let Some(taken) = consumer.take(&member, count, until_ms, now_ms, view.next)? else {
             return Ok(ConsumerChange::Unchanged);
         };
-        if node.supports(FormatLevel::Release0_5) {
-            consumer.keep_gap(taken.from);
-        }
+        consumer.keep_gap(taken.from);
         Ok(ConsumerChange::Fetched(Box::new((taken, view))))
     };
     loop {
@@ -419,7 +416,7 @@ mod tests {
 
     #[test]
     fn a_redelivery_repeats_the_gap_until_an_acknowledgement() {
-        // Earlier releases write this record.
+        // Earlier releases have stored this record.
         let old = r#"{"acked":0,"shared":true,"next":25,"ranges":[{"from":0,"to":25,"done":false,"member":"m","until_ms":0,"times":1}]}"#;
         let mut consumer: Consumer = serde_json::from_str(old).expect("a record");
         assert_eq!(serde_json::to_string(&consumer).expect("JSON"), old);

@@ -7,7 +7,7 @@ use caucus_access::Frontend;
 use caucus_api::shard::compare::Target;
 use caucus_api::shard::{Item, Put, TxnDone};
 use caucus_api::txn::TxnBuilder;
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::{Completion, Listing, Outcome, Reason, Transacted};
 use caucus_sync::Backoff;
 use tokio::time::{Instant, sleep};
@@ -53,30 +53,29 @@ async fn remove_large(
     topic: &str,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    if frontend.supports(FormatLevel::Release0_5) {
-        let tombstone = Put {
-            value: Bytes::from_static(TOMBSTONE),
-            ..Put::default()
-        };
-        // The client's part only removes, so neither a quota nor an alarm refuses it.
-        let own = TxnBuilder::new().remove(&inside(topic, "b"));
-        let marks = TxnBuilder::new().put(&inside(topic, "n"), tombstone);
-        let marks = marks.put(&index_key(topic), Put::default());
-        match frontend.execute_with_index(own, marks, deadline).await {
-            // A nearly full disk admits only deletions.
-            Err(error)
-                if matches!(error.reason, Reason::NoSpace(_))
-                    && error.outcome != Outcome::Unknown => {}
-            marked => {
-                let revision = marked?.possible()?.revision;
-                maintain::start(frontend, topic);
-                // The deletion has committed, and the purge reports its own failures.
-                _ = wait_for_purge(frontend, topic, maintain::halfway_to(deadline)).await;
-                return Ok(revision);
-            }
+    let tombstone = Put {
+        value: Bytes::from_static(TOMBSTONE),
+        ..Put::default()
+    };
+    // The client's part only removes, so neither a quota nor an alarm refuses it.
+    let own = TxnBuilder::new().remove(&inside(topic, "b"));
+    let marks = TxnBuilder::new().put(&inside(topic, "n"), tombstone);
+    let marks = marks.put(&index_key(topic), Put::default());
+    match frontend.execute_with_index(own, marks, deadline).await {
+        // A nearly full disk admits only deletions.
+        Err(error)
+            if matches!(error.reason, Reason::NoSpace(_)) && error.outcome != Outcome::Unknown =>
+        {
+            remove_in_chunks(frontend, topic, deadline).await
+        }
+        marked => {
+            let revision = marked?.possible()?.revision;
+            maintain::start(frontend, topic);
+            // The deletion has committed, and the purge reports its own failures.
+            _ = wait_for_purge(frontend, topic, maintain::halfway_to(deadline)).await;
+            Ok(revision)
         }
     }
-    remove_in_chunks(frontend, topic, deadline).await
 }
 
 /// Removes a large topic without a tombstone. The counter goes last, with the messages that were published meanwhile.

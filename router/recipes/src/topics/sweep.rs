@@ -5,7 +5,7 @@ use std::time::Duration;
 use caucus_access::Frontend;
 use caucus_api::placement::TimesQuery;
 use caucus_metrics::BackgroundTask;
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::Listing;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -35,8 +35,7 @@ pub async fn sweep_periodically(frontend: Frontend) {
         };
         purged.map_err(|error| error.to_string()).and(trimmed)
     };
-    let schedule = (INTERVAL, FormatLevel::Release0_5);
-    repair_periodically(&system, BackgroundTask::TopicRetention, schedule, sweep).await;
+    repair_periodically(&system, BackgroundTask::TopicRetention, INTERVAL, sweep).await;
 }
 
 /// Checks the topics after `cursor`, and advances it. A failed topic waits for the next pass, so it cannot block the others.
@@ -83,7 +82,7 @@ async fn trim_if_too_old(system: &Frontend, topic: &str) -> Result<(), Error> {
     }
     // A clock that is ahead must not remove live messages, so the placement leader has to confirm it.
     let times = system.time_marks(TimesQuery::default(), deadline).await?;
-    if times.is_none_or(|it| now_ms / 1000 > it.now_s + CLOCK_SKEW_S_MAX) {
+    if now_ms / 1000 > times.now_s + CLOCK_SKEW_S_MAX {
         return Ok(());
     }
     maintain::run(system, topic, &mut TopicTrimmer::default()).await

@@ -8,7 +8,7 @@ use caucus_api::range::successor;
 use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{Compare, Put, RangeRead, Record, Span};
 use caucus_api::txn::{TxnBuilder, below};
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_router::LatchMode;
 use caucus_schema::{Admission, Document, Job};
 use tokio::time::Instant;
@@ -222,14 +222,8 @@ pub async fn set(
         if !update.may_write().await {
             continue;
         }
-        let admission = match frontend.supports(FormatLevel::HoldsAndFollowing) {
-            true if frontend.supports(FormatLevel::Release0_6) => Admission::New,
-            true if frontend.supports(FormatLevel::Release0_5) => Admission::WithoutFormats,
-            true => Admission::StrictPatterns,
-            false => Admission::Portable,
-        };
         let new = Job {
-            admission,
+            admission: Admission::New,
             ..job(path, &schema, &[])
         };
         worker::validate(frontend, vec![new], deadline).await?;

@@ -61,9 +61,7 @@ fn run_measured(jobs: &[Job]) -> Result<(), Error> {
         Ok(()) => "valid",
         Err(ValidationError::SchemaViolation(_)) => "violation",
         Err(ValidationError::ValidationLimit { .. }) => "limit",
-        Err(ValidationError::InvalidSchema { .. } | ValidationError::NotPortable { .. }) => {
-            "invalid_schema"
-        }
+        Err(ValidationError::InvalidSchema { .. }) => "invalid_schema",
     };
     metrics::histogram!(CONFIG_VALIDATION_SECONDS, "result" => label)
         .record(start.elapsed().as_secs_f64());

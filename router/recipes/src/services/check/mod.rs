@@ -6,10 +6,7 @@
 //!    └─▶ task, per instance ── schedules, counts, records
 //!          └─▶ probers ── a probe, and the confirmation of a failure ──▶ executor ──▶ instance
 //! ```
-//!
-//! Below format level 14, one elected router owns all groups and runs every probe itself.
 
-mod election;
 mod executor;
 mod group;
 mod mirror;
@@ -25,14 +22,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_access::Frontend;
 use caucus_api::placement::CheckImpairment;
-use caucus_ring::{FormatLevel, GroupId, NodeId};
-use caucus_sync::atomic::{AtomicBool, Ordering};
+use caucus_ring::{GroupId, NodeId};
 use futures::future::BoxFuture;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-pub use self::election::campaign_for_checks;
 pub use self::executor::ProbeExecutor;
 use self::group::{CheckSummary, OwnedGroup};
 use self::probers::Probers;
@@ -75,57 +70,20 @@ pub async fn run(frontend: Frontend, host: Arc<dyn CheckHost>, shutdown: Cancell
         probers: Probers::new(host.clone()),
         writes: Semaphore::new(WRITES_MAX),
     });
-    let (system, is_elected) = (&context.system, AtomicBool::new(false));
-    let checks = futures::future::join(
-        supervise(&context, &*host, &is_elected),
+    let system = &context.system;
+    let tasks = futures::future::join3(
+        supervise(&context, &*host),
         context.probers.ping_silent_nodes(system),
+        index::remove_periodically(system, host.node()),
     );
-    tokio::join!(
-        shutdown.run_until_cancelled(checks),
-        run_router_tasks(system, host.node(), &is_elected, &shutdown),
-    );
-}
-
-/// Maintains the election and the index until the cluster reaches format level 14, and then removes them.
-async fn run_router_tasks(
-    system: &Frontend,
-    node: NodeId,
-    is_elected: &AtomicBool,
-    shutdown: &CancellationToken,
-) {
-    let is_router = || {
-        let map = system.map();
-        map.is_some_and(|map| map.node(node).is_some_and(|node| node.roles.router))
-    };
-    shutdown.run_until_cancelled(poll_until(is_router)).await;
-    if index::is_maintained(system) {
-        let stop = shutdown.child_token();
-        let upgraded = async {
-            let upgraded = poll_until(|| !index::is_maintained(system));
-            stop.run_until_cancelled(upgraded).await;
-            stop.cancel();
-        };
-        tokio::join!(
-            upgraded,
-            campaign_for_checks(system, is_elected, &stop),
-            stop.run_until_cancelled(index::repair_index_periodically(system)),
-        );
-    }
-    let removal = index::repair_index_periodically(system);
-    shutdown.run_until_cancelled(removal).await;
-}
-
-pub(super) async fn poll_until(condition: impl Fn() -> bool) {
-    while !condition() {
-        sleep(SUPERVISION_INTERVAL).await;
-    }
+    shutdown.run_until_cancelled(tasks).await;
 }
 
 /// Starts and stops the checks of groups as their ownership changes.
-async fn supervise(context: &Arc<CheckContext>, host: &dyn CheckHost, is_elected: &AtomicBool) {
+async fn supervise(context: &Arc<CheckContext>, host: &dyn CheckHost) {
     let mut owned = BTreeMap::<GroupId, OwnedGroup>::new();
     loop {
-        let groups = groups_to_own(&context.system, host, is_elected.load(Ordering::Relaxed));
+        let groups = groups_to_own(&context.system, host);
         owned.retain(|group, _| groups.contains(group));
         let mut summary = CheckSummary::default();
         for group in groups {
@@ -140,14 +98,10 @@ async fn supervise(context: &Arc<CheckContext>, host: &dyn CheckHost, is_elected
     }
 }
 
-fn groups_to_own(system: &Frontend, host: &dyn CheckHost, is_elected: bool) -> Vec<GroupId> {
+fn groups_to_own(system: &Frontend, host: &dyn CheckHost) -> Vec<GroupId> {
     // The primary checks the instances that a standby has copied.
-    let Some(map) = system.map().filter(|_| system.check_primary().is_ok()) else {
+    if system.map().is_none() || system.check_primary().is_err() {
         return Vec::new();
-    };
-    match (map.pending().supports(FormatLevel::Release0_6), is_elected) {
-        (true, _) => host.led_groups(),
-        (false, true) => map.groups().iter().map(|group| group.id).collect(),
-        (false, false) => Vec::new(),
     }
+    host.led_groups()
 }

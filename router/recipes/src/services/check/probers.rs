@@ -8,7 +8,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use caucus_access::Frontend;
-use caucus_ring::{ClusterMap, FormatLevel, Node, NodeId};
+use caucus_ring::{ClusterMap, Node, NodeId};
 use caucus_sync::Mutex;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep, timeout};
@@ -83,10 +83,8 @@ impl Probers {
 
     /// Orders the probers of an instance by rendezvous hashing. Only routers probe, because only they must have
     /// `services.check_networks`.
-    pub(super) fn ranking<'m>(&self, map: &'m ClusterMap, seed: u64) -> Vec<&'m Node> {
-        let has_peers = map.pending().supports(FormatLevel::Release0_6);
-        let may_probe = |it: &&Node| it.roles.router && (has_peers || it.id == self.host.node());
-        let mut nodes = Vec::from_iter(map.nodes().iter().filter(may_probe));
+    pub(super) fn ranking(map: &ClusterMap, seed: u64) -> Vec<&Node> {
+        let mut nodes = Vec::from_iter(map.nodes().iter().filter(|node| node.roles.router));
         nodes.sort_by_cached_key(|node| stable_hash((seed, node.id.0)));
         nodes
     }

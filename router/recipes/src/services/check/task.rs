@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::CheckContext;
 use super::executor::ProbeRequest;
 use super::mirror::{CheckSpec, InstanceName};
-use super::probers::{BUSY, Contradiction, ProbeOutcome};
+use super::probers::{BUSY, Contradiction, ProbeOutcome, Probers};
 use super::schedule::{ProbePhase, seconds, stable_hash};
 use super::verdict::{CheckHistory, Evidence, is_critical};
 use crate::metrics::SERVICES_CONTRADICTED_PROBES;
@@ -209,7 +209,7 @@ impl CheckTask {
         let Some(map) = context.system.map() else {
             return false;
         };
-        let mut nodes = context.probers.ranking(&map, self.seed);
+        let mut nodes = Probers::ranking(&map, self.seed);
         let memory = &mut self.memory;
         memory.order(&mut nodes);
         memory.request.timeout_s = spec.timeout_s;

@@ -3,18 +3,19 @@
 //! `getaddrinfo` reports only one outcome of its several queries. It returns "no such name" if the query for `A` fails while
 //! that for `AAAA` is empty, if a search domain fails, or if another source follows a failing `dns` in `nsswitch.conf`.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
-use bytes::BufMut as _;
+use hickory_proto::op::{Message, MessageType, Query, ResponseCode};
+use hickory_proto::rr::{Name, RecordType};
 
 use super::target::is_ipv6;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The record types `A` and `AAAA`.
-const ADDRESS_TYPES: [u16; 2] = [1, 28];
+const ADDRESS_TYPES: [RecordType; 2] = [RecordType::A, RecordType::AAAA];
+/// The maximum size of a response over UDP to a query without EDNS.
+const RESPONSE_BYTES_MAX: usize = 512;
 
 /// The name servers and the search domains of `resolv.conf`.
 #[derive(Debug, Default)]
@@ -72,7 +73,7 @@ impl NameServers {
     }
 
     /// Asks the servers in turn until one of them denies the name. That server is the first for the next query.
-    fn ask_any(&mut self, query: &[u8]) -> io::Result<()> {
+    fn ask_any(&mut self, query: &Message) -> io::Result<()> {
         let mut result = Ok(());
         for _ in 0..self.servers.len() {
             result = ask(self.servers[0], query);
@@ -85,47 +86,50 @@ impl NameServers {
     }
 }
 
-/// Encodes a recursive query, unless the name cannot exist.
-fn query(name: &str, kind: u16) -> Option<Vec<u8>> {
-    let mut query = Vec::new();
-    query.put_u16(RandomState::new().hash_one(name) as u16);
-    query.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
-    for label in name.strip_suffix('.').unwrap_or(name).split('.') {
-        query.push(
-            (1..64)
-                .contains(&label.len())
-                .then_some(label.len() as u8)?,
-        );
-        query.extend(label.as_bytes());
-    }
-    query.push(0);
-    query.put_u16(kind);
-    query.put_u16(1);
-    (name.len() < 255).then_some(query)
+/// Returns a recursive query, unless the name cannot exist.
+fn query(name: &str, kind: RecordType) -> Option<Message> {
+    // The labels stay bytes, as in the system's resolver, which applies no IDNA mapping.
+    let labels = name.strip_suffix('.').unwrap_or(name).split('.');
+    let name = Name::from_labels(labels.map(str::as_bytes)).ok()?;
+    let mut message = Message::query();
+    message.metadata.recursion_desired = true;
+    message.add_query(Query::query(name, kind));
+    Some(message)
 }
 
 /// Succeeds if the response is `NXDOMAIN`, or is complete and has no answer.
-fn ask(server: SocketAddr, query: &[u8]) -> io::Result<()> {
+fn ask(server: SocketAddr, query: &Message) -> io::Result<()> {
     let socket = match server {
         SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?,
         SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?,
     };
     socket.connect(server)?;
     socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
-    socket.send(query)?;
-    let mut header = [0; 12];
+    socket.send(&query.to_vec().map_err(io::Error::other)?)?;
+    let mut buffer = [0; RESPONSE_BYTES_MAX];
     let silent = |_| io::Error::other("no answer from the name server");
-    let length = socket.recv(&mut header).map_err(silent)?;
-    let is_response = length == header.len() && header[..2] == query[..2];
-    let is_empty = header[2] & 2 == 0 && header[6..8] == [0, 0];
-    match (is_response, header[3] & 15, is_empty) {
-        (true, 3, _) | (true, 0, true) => Ok(()),
-        _ => Err(io::Error::other("the name server gave no usable answer")),
+    let length = socket.recv(&mut buffer).map_err(silent)?;
+    if Message::from_vec(&buffer[..length]).is_ok_and(|response| denies(&response, query)) {
+        Ok(())
+    } else {
+        Err(io::Error::other("the name server gave no usable answer"))
     }
+}
+
+fn denies(response: &Message, query: &Message) -> bool {
+    let metadata = &response.metadata;
+    let is_response =
+        metadata.message_type == MessageType::Response && metadata.id == query.metadata.id;
+    let is_empty = metadata.response_code == ResponseCode::NoError
+        && !metadata.truncation
+        && response.answers.is_empty();
+    is_response && (metadata.response_code == ResponseCode::NXDomain || is_empty)
 }
 
 #[cfg(test)]
 mod tests {
+    use hickory_proto::rr::{RData, Record};
+
     use super::*;
 
     /// Returns whether `web.test` is denied by a server that gives these response codes to the successive queries.
@@ -153,5 +157,33 @@ mod tests {
         assert!(!is_denied(&[2]));
         assert!(!is_denied(&[3, 3, 2]));
         assert!(!is_denied(&[3, 3, 0, 5]));
+    }
+
+    #[test]
+    fn a_query_is_recursive_and_needs_a_possible_name() {
+        let encoded = query("Web_1.test.", RecordType::AAAA)
+            .unwrap()
+            .to_vec()
+            .unwrap();
+        let expected = b"\x01\0\0\x01\0\0\0\0\0\0\x05Web_1\x04test\0\0\x1c\0\x01";
+        assert_eq!(&encoded[2..], expected);
+        for name in ["a..b".to_owned(), "a".repeat(64), "a.".repeat(128)] {
+            assert!(query(&name, RecordType::A).is_none(), "{name}");
+        }
+    }
+
+    #[test]
+    fn only_a_complete_and_empty_response_to_the_query_is_a_denial() {
+        let query = query("web.test", RecordType::A).unwrap();
+        let empty = query.clone().into_response();
+        assert!(denies(&empty, &query));
+        let [mut truncated, mut unrelated, mut answered] = [(); 3].map(|()| empty.clone());
+        truncated.metadata.truncation = true;
+        unrelated.metadata.id ^= 1;
+        let address = RData::A(Ipv4Addr::LOCALHOST.into());
+        answered.add_answer(Record::from_rdata(Name::root(), 1, address));
+        for response in [&query, &truncated, &unrelated, &answered] {
+            assert!(!denies(response, &query), "{response}");
+        }
     }
 }
