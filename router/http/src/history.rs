@@ -1,17 +1,11 @@
 //! `GET /v1/kv/{key}?history`: the uncompacted changes of one key, newest first.
-//!
-//! `GET /v1/kv/{key}/history` is the legacy form. If a key with exactly that name exists, the path refers to that key,
-//! as it does for writes. Otherwise it refers to the history of the key before `/history`. `limit` or `below` always
-//! selects the history, and a read parameter such as `raw` always selects the key.
 
 use caucus_api::shard::Changes;
 use caucus_http_admin::times::KnownTimes;
-use caucus_http_types::kv::History;
 
 use super::call::HttpCall;
 use super::json::ObjectWriter;
 use super::kv;
-use super::openapi::{self, Operation};
 use super::problem::Problem;
 use super::reply::{self, Answer};
 
@@ -19,26 +13,6 @@ use super::reply::{self, Answer};
 const LIMIT_MAX: usize = 1000;
 const LIMIT_DEFAULT: usize = 100;
 const PARAMS: &[&str] = &["history", "limit", "below", "timeout", "key64"];
-
-pub(super) fn operations() -> Vec<Operation> {
-    let path = "/v1/kv/{key}/history";
-    vec![
-        openapi::get("key_history", path, "Lists the changes of a key, newest first")
-            .more(
-                "Equivalent to the `history` parameter on the key's own path. Without `limit` or \
-                 `below`, this path reads the key whose name ends in `/history`, if that key exists.",
-            )
-            .query(PARAMS)
-            .without(&["history", "key64"])
-            .limit(LIMIT_MAX, "changes per page")
-            .returns::<History>(200),
-    ]
-}
-
-/// Returns the key part of a path that ends in `/history`.
-pub(super) fn of(path: &str) -> Option<&str> {
-    path.strip_suffix("/history").filter(|key| !key.is_empty())
-}
 
 /// Returns one page of history; its `below` field is the cursor for the next page. `path` is as for [`kv::key_of`].
 pub(super) async fn handle(call: &HttpCall<'_>, path: Option<&str>) -> Result<Answer, Problem> {
@@ -81,7 +55,7 @@ fn page(object: &mut ObjectWriter<'_>, key: &[u8], changes: &Changes, times: &Kn
 #[cfg(test)]
 mod tests {
     use caucus_api::placement::TimeMark;
-    use caucus_http_types::kv::HistoryChange;
+    use caucus_http_types::kv::{History, HistoryChange};
 
     use super::*;
     use crate::round_trip::{items, parsed};

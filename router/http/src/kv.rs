@@ -49,8 +49,9 @@ pub(super) fn operations() -> Vec<Operation> {
     vec![
         openapi::get("get_key", KEY, "Reads a key")
             .more(
-                "With `raw`, the response is the bare value with its media type. With `history`, it is \
-                 the same as for `/v1/kv/{key}/history`.",
+                "With `raw`, the response is the bare value with its media type. With `history`, it lists \
+                 the key's `changes`, newest first and at most `limit` (up to 1000) per page. The response's `below` \
+                 is the parameter for the next page.",
             )
             .query(READ_PARAMS)
             .without(&["raw", "key64"])
@@ -73,37 +74,13 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let path_key = call.parts.uri.path().strip_prefix(KEY_PREFIX);
     match call.parts.method {
         Method::GET if call.query.selects("history") => history::handle(&call, path_key).await,
-        Method::GET => match path_key.and_then(history::of) {
-            Some(key) => get_or_history(&call, path_key, key).await,
-            None => get(&call, path_key, false).await,
-        },
+        Method::GET => get(&call, path_key, false).await,
         Method::POST => change::handle(call, path_key).await,
         Method::HEAD => get(&call, path_key, true).await,
         Method::PUT => put(call, path_key).await.map_err(Problem::of_write),
         Method::DELETE => delete(call, path_key).await.map_err(Problem::of_write),
         _ => Err(Problem::method_not_allowed(METHODS)),
     }
-}
-
-/// Reads a key whose name ends in `/history`. If it does not exist, returns the history of the key before that suffix.
-async fn get_or_history(
-    call: &HttpCall<'_>,
-    whole: Option<&str>,
-    key: &str,
-) -> Result<Answer, Problem> {
-    let may_be_either = call.checked_query(&["timeout"]).is_ok();
-    let may_be_history = call.checked_query(&["limit", "below", "timeout"]).is_ok();
-    if may_be_either || !may_be_history {
-        let answer = get(call, whole, false).await;
-        let is_there = match &answer {
-            Ok(answer) => answer.status() != StatusCode::NOT_FOUND,
-            Err(problem) => problem.code != Code::KeyTooLong,
-        };
-        if is_there || !may_be_history {
-            return answer;
-        }
-    }
-    history::handle(call, Some(key)).await
 }
 
 /// Returns the key from the path or from `key64`; exactly one must be given. `allowed` lists all parameters, with
@@ -315,7 +292,7 @@ async fn delete(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Pr
     let mut condition = condition::of_write(&call.parts.headers)?;
     let deadline = call.deadline_of(&params)?;
     let body = match call.payload.read().await {
-        // Releases up to 0.4.0 accept a body of any size, and no condition is this large.
+        // A body above the size limit is not examined, because no condition is this large.
         Err(problem) if problem.code == Code::BodyTooLarge => Bytes::new(),
         read => read?,
     };

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use caucus_http_types::cluster::{NodeNotReady, NodeReady};
-use caucus_ring::FormatLevel;
 use caucus_router::Readiness;
 use http::{HeaderValue, StatusCode};
 use tokio::time::Instant;
@@ -47,7 +46,7 @@ async fn healthz(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let mut answer = plain("ok\n".to_owned());
     reply::set_node(answer.headers_mut(), call.frontend.local_node());
     // An alarm prevents recorded responses.
-    if call.frontend.supports(FormatLevel::Release0_5) && call.frontend.alarms().is_empty() {
+    if call.frontend.alarms().is_empty() {
         let full = HeaderValue::from_static("full");
         answer.headers_mut().insert("caucus-idempotency", full);
     }

@@ -11,7 +11,7 @@ use crate::openapi::Operation;
 use crate::recipes::{
     barriers, config, counters, elections, leases, locks, members, services, topics,
 };
-use crate::{batch, change, discovery, history, kv, listing, openapi, probes, txn, watch};
+use crate::{batch, change, discovery, kv, listing, openapi, probes, txn, watch};
 
 /// How the requests of a route count in `GET /v1/traffic`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +56,6 @@ pub(crate) fn operations() -> Vec<(ServiceEntry, Operation)> {
     let modules = [
         (Key, "keys", Timed, kv::operations()),
         (Key, "keys", Timed, change::operations()),
-        (Key, "keys", Timed, history::operations()),
         (Listing, "keys", Timed, listing::operations()),
         (Plain, "keys", Uncounted, times::operations()),
         (Plain, "keys", Uncounted, undo::operations()),

@@ -16,7 +16,6 @@ use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
 use caucus_http_types::txn::{
     self as shown, Is, Txn as TxnBody, TxnCompare, TxnNumber, TxnOperation, TxnPut, TxnSpan,
 };
-use caucus_ring::FormatLevel;
 use caucus_router::{NODE_OF_TREE, Transacted, smallest_key};
 use tokio::time::Instant;
 
@@ -58,9 +57,6 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let timeout = timeout.map_err(Problem::of_write)?;
     let body = call.payload.read().await.map_err(Problem::of_write)?;
     let mut txn = parse(&body).map_err(Problem::of_write)?;
-    if !call.frontend.supports(FormatLevel::Release0_5) {
-        compare_bytes(&mut txn);
-    }
     let smallest = smallest_key(&mut txn);
     let name = call.idempotency_key_in(&[b"txn", &smallest], call.params, Some(&body))?;
     let deadline = Instant::now() + timeout;
@@ -80,20 +76,6 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     });
     reply::set_position(answer.headers_mut(), transacted.position);
     Ok(answer)
-}
-
-/// Replaces the comparisons of JSON, which the replicas of earlier releases do not know.
-fn compare_bytes(txn: &mut Txn) {
-    for compare in &mut txn.compares {
-        if let Some(Target::Json(json)) = &compare.target {
-            compare.target = Some(Target::Value(json.clone()));
-        }
-    }
-    for operation in txn.then.iter_mut().chain(&mut txn.otherwise) {
-        if let Some(TxnOp::Txn(inner)) = &mut operation.operation {
-            compare_bytes(inner);
-        }
-    }
 }
 
 fn parse(body: &Bytes) -> Result<Txn, Problem> {
@@ -431,19 +413,6 @@ mod tests {
             let names = names.map(|names| names.join(" "));
             assert_eq!(names.as_deref(), expected, "{operation}");
         }
-    }
-
-    #[test]
-    fn earlier_format_levels_compare_json_as_bytes() {
-        let txn = |value: &str| {
-            let compares = format!(r#""if": [{{"key": "a", {value}}}]"#);
-            let body = format!(r#"{{{compares}, "else": [{{"txn": {{{compares}}}}}]}}"#);
-            parse(&Bytes::from(body)).expect("a transaction")
-        };
-        let (mut json, bytes) = (txn(r#""value": {}"#), txn(r#""value64": "e30=""#));
-        assert_ne!(json, bytes);
-        compare_bytes(&mut json);
-        assert_eq!(json, bytes);
     }
 
     #[test]

@@ -112,14 +112,14 @@ fn increment_and_append_appear_in_the_key_history() {
         "method_not_allowed"
     );
 
-    let history = send("GET", &format!("{path}/history?limit=3"), b"").json();
+    let history = send("GET", &format!("{path}?history&limit=3"), b"").json();
     let changes = history["changes"].as_array().expect("changes").clone();
     assert_eq!(changes[1]["deleted"], json!(true), "{history}");
     assert_eq!(changes[2]["value"], json!(-4), "{history}");
     let below = history["below"]
         .as_u64()
         .expect("the history has another page");
-    let rest = send("GET", &format!("{path}/history?below={below}"), b"").json();
+    let rest = send("GET", &format!("{path}?history&below={below}"), b"").json();
     assert_eq!(rest["changes"][0]["value"], json!(1), "{rest}");
     assert_eq!(count(&rest["changes"]), 1);
     assert_eq!(rest.get("below"), None);

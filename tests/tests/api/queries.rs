@@ -40,7 +40,7 @@ fn a_flag_that_is_off_selects_no_other_read() {
     send(client, "DELETE", "/v1/config/app/a?schema=false", "")
         .assert_problem(400, "bad_query_value");
     client.get("/v1/config/app/a").done();
-    // A namespace has no other write, and release 0.5.0 accepts every value.
+    // A namespace has no other write, so every value selects the policy.
     for target in ["/v1/config/app?policy=yes", "/v1/config/app?policy=false"] {
         client.put(target, &json!({})).done();
     }

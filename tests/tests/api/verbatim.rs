@@ -44,6 +44,7 @@ fn values_are_returned_verbatim() {
         a_key_called_history(&mut client),
         other_tags(&mut client),
         text_that_libraries_treat_specially(&mut client),
+        the_reserved_field_is_refused_in_new_json(&mut client),
         nested_markers_stop_no_node(&mut client),
     );
 }
@@ -140,9 +141,9 @@ fn a_message_is_a_line(cluster: &DevCluster, client: &mut Client) {
     }
 }
 
-/// The value has the private marker of `serde_json`, and its media type has a parameter beyond ASCII.
+/// The value has the private marker of `serde_json` after another field, and its media type has a parameter beyond ASCII.
 fn text_that_libraries_treat_specially(client: &mut Client) {
-    const VALUE: &str = r#"{"$serde_json::private::RawValue":"1"}"#;
+    const VALUE: &str = r#"{"a":1,"$serde_json::private::RawValue":"1"}"#;
     const TYPE: &str = "application/json; name=é";
     let put = format!(r#"{{"key": "special", "value": {VALUE}, "content_type": "{TYPE}"}}"#);
     let txn = format!(r#"{{"then": [{{"put": {put}}}]}}"#);
@@ -152,7 +153,26 @@ fn text_that_libraries_treat_specially(client: &mut Client) {
     assert_eq!(stored.header("content-type"), Some(TYPE));
 }
 
-/// `serde_json` parses the string of each private marker with a new depth limit, which would overflow the node's stack.
+fn the_reserved_field_is_refused_in_new_json(client: &mut Client) {
+    const RESERVED: &str = r#"{"$serde_json::private::RawValue":"1"}"#;
+    let put = format!(r#"{{"put": {{"key": "refused", "value": {RESERVED}}}}}"#);
+    let messages = format!(r#"{{"messages": [{{"value": {RESERVED}}}]}}"#);
+    let member = format!(r#"{{"ttl": 600, "metadata": {RESERVED}}}"#);
+    for (target, body) in [
+        (("PUT", "/v1/kv/refused"), RESERVED),
+        (("PUT", "/v1/config/refused/value"), RESERVED),
+        (("POST", "/v1/txn"), &format!(r#"{{"then": [{put}]}}"#)),
+        (("POST", "/v1/topics/refused/messages"), &messages),
+        (("POST", "/v1/members/refused"), &member),
+    ] {
+        let response = send(client, target, body.as_bytes());
+        let text = response.text();
+        assert_eq!(response.status, 400, "{target:?}: {text}");
+        assert!(text.contains("the reserved field"), "{target:?}: {text}");
+    }
+}
+
+/// `serde_json` parses the string of a private marker with a new depth limit, so nested markers must not overflow the node's stack.
 fn nested_markers_stop_no_node(client: &mut Client) {
     let (open, close) = ("[".repeat(100), "]".repeat(100));
     let wrap = |inner: String, _| {
@@ -178,7 +198,10 @@ fn nested_markers_stop_no_node(client: &mut Client) {
         assert!((400..500).contains(&status), "{target:?}: {status}");
     }
     done(client, ("PUT", "/v1/config/nested/value"), "1");
-    done(client, ("PUT", "/v1/config/nested/value"), &nested);
+    // The store accepts any bytes under this type, and a diff parses them as JSON.
+    let file = [("content-type", "text/json")];
+    let response = client.request("PUT", "/v1/config/nested/value", &file, nested.as_bytes());
+    assert_eq!(response.expect("the node responds").status, 200);
     done(client, ("GET", "/v1/config/nested/value?diff=1..2"), "");
     assert_eq!(client.get("/v1/config/nested/value?raw").text(), nested);
 }
@@ -375,12 +398,14 @@ fn fields_are_named(client: &mut Client) {
     }
 }
 
-/// A key that ends in `/history` has its own URL. If that key does not exist, the URL is the legacy path for the
-/// history of the parent key.
+/// A key that ends in `/history` is an ordinary key.
 fn a_key_called_history(client: &mut Client) {
     done(client, ("PUT", "/v1/kv/app"), "1");
     done(client, ("PUT", "/v1/kv/app"), "2");
     let plain = "/v1/kv/app/history";
+    client.get(plain).assert_problem(404, "key_not_found");
+    let paged = client.get("/v1/kv/app/history?limit=9");
+    paged.assert_problem(400, "unknown_query_parameter");
     let mut values = |target: &str| -> Value {
         let shown: Value = serde_json::from_str(&done(client, ("GET", target), "")).expect("JSON");
         match shown["changes"].as_array() {
@@ -391,20 +416,18 @@ fn a_key_called_history(client: &mut Client) {
             None => shown["value"].clone(),
         }
     };
-    assert_eq!(values(plain), json!([2, 1]));
+    assert_eq!(values("/v1/kv/app?history"), json!([2, 1]));
     assert_eq!(values("/v1/kv/app?history&limit=1"), json!([2]));
     assert_eq!(values("/v1/kv?key64=YXBw&history"), json!([2, 1]));
     done(client, ("PUT", plain), "\"mine\"");
     let mut values = |target: &str| done(client, ("GET", target), "");
     assert!(values(plain).contains("mine"));
     assert!(values("/v1/kv/app/history?history").contains("mine"));
-    for history in ["/v1/kv/app?history", "/v1/kv/app/history?limit=9"] {
-        let shown = values(history);
-        assert!(
-            shown.contains("changes") && !shown.contains("mine"),
-            "{shown}"
-        );
-    }
+    let shown = values("/v1/kv/app?history");
+    assert!(
+        shown.contains("changes") && !shown.contains("mine"),
+        "{shown}"
+    );
 }
 
 /// An ETag that a proxy has modified never matches the stored value.

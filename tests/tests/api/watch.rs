@@ -345,7 +345,7 @@ fn owed(
     for key in keys.iter().filter(|key| wanted(key)) {
         let mut below = String::new();
         loop {
-            let target = format!("{}/history?limit=1000{below}", kv::path(key));
+            let target = format!("{}?history&limit=1000{below}", kv::path(key));
             let answer = client.get(&target);
             assert_eq!(answer.status, 200, "{}", answer.text());
             let page = answer.json();

@@ -127,20 +127,20 @@ async fn a_waiting_fetch_notices_a_seek_and_a_deletion() {
 
 #[tokio::test(start_paused = true)]
 async fn the_timeout_of_a_fetch_limits_its_wait_for_a_turn() {
-    let duration = async |timeout: &str, wait: u32| {
+    let duration = async |query: &str, wait: u32| {
         let (node, system) = start().await;
         let _holder = system.update_of(&Bytes::from(KEY), deadline());
         sleep(STEP).await;
-        let target = format!("/v1/topics/t/consumers/c/fetch?timeout={timeout}");
+        let target = format!("/v1/topics/t/consumers/c/fetch{query}");
         let body = format!(r#"{{"member": "m", "wait": {wait}}}"#);
         let request = encode(&format!("POST {target} {body}"), "");
         let (server, started) = (server(&node.frontend), Instant::now());
         exchange(&server, &request, None).await.unwrap();
         started.elapsed()
     };
-    // An invalid timeout selects the default, which is longer.
-    let (short, default) = (duration("0.05", 0).await, duration("invalid", 0).await);
+    let short = duration("?timeout=0.05", 0).await;
+    let default = duration("", 0).await;
     assert!(short + 10 * STEP < default, "{short:?}, {default:?}");
-    let waiting = duration("0.05", 1).await;
+    let waiting = duration("?timeout=0.05", 1).await;
     assert!(short + 10 * STEP < waiting, "{short:?}, {waiting:?}");
 }

@@ -206,7 +206,7 @@ async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::Role>, 
         RequestedDuty::Admin => ClusterPrivilege::Admin,
     };
     let limits = wanted.limits.unwrap_or_default();
-    // A client of an earlier release omits these limits when it rewrites a role.
+    // A request that omits one of these limits keeps its value.
     options.kept_limits = Some(UserLimits {
         bytes_per_s: limits.bytes_per_s.is_none().into(),
         scanned_bytes_per_s: limits.scanned_bytes_per_s.is_none().into(),
@@ -230,11 +230,6 @@ async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::Role>, 
             .privileges
             .map(|all| all.contains(&RequestedPrivilege::Compact)),
     };
-    if role.compacts() != role.writes() && !frontend.records_privileges() {
-        require(frontend, ClusterPrivilege::Admin, deadline).await?;
-        let why = "the privilege `compact` requires format level 6; until `caucus cluster upgrade`, write permission implies it";
-        return Err(Problem::new(Code::MixedVersions, why));
-    }
     let changed = Change::SetRole(NewRole {
         name: name.to_owned(),
         role: Some(role),
@@ -288,9 +283,6 @@ pub(super) fn refused(unchanged: AccountChangeError) -> Problem {
     let refusal = match unchanged {
         AccountChangeError::Refused(refusal) => refusal,
         AccountChangeError::Failed(error) => return error.into(),
-        AccountChangeError::Other(word, detail) if word == "mixed_versions" => {
-            return Problem::new(Code::MixedVersions, detail);
-        }
         AccountChangeError::Other(_, detail) => return invalid(detail),
     };
     let code = match refusal {

@@ -52,7 +52,7 @@ pub fn restore_operations() -> Vec<Operation> {
             .query(TIMEOUT)
             .takes::<RestoreBegin>()
             .example(json!({ "above": 0, "prefix": "/restored/" }))
-            .fails(&[Code::Exists, Code::MixedVersions, Code::InvalidRequest]),
+            .fails(&[Code::Exists, Code::InvalidRequest]),
         openapi::post("restore", "/v1/restore", restore).body_bytes_max(RESTORED_BYTES_MAX).handler(self::restore)
             .long()
             .query(TIMEOUT)
@@ -77,7 +77,6 @@ pub fn restore_operations() -> Vec<Operation> {
                 Code::InvalidRequest,
                 Code::LeaseNotFound,
                 Code::LeaseExists,
-                Code::MixedVersions,
             ]),
         metadata::operation(),
         state::operation(),

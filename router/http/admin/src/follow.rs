@@ -36,8 +36,7 @@ pub fn operations() -> Vec<Operation> {
         openapi::post("start_following", FOLLOW, "Starts or resumes following etcd or another cluster").repeated()
             .handler(start)
             .takes::<FollowBody>()
-            .example(json!({ "kind": "etcd", "endpoints": ["http://etcd.invalid:2379"] }))
-            .fails(&[Code::MixedVersions]),
+            .example(json!({ "kind": "etcd", "endpoints": ["http://etcd.invalid:2379"] })),
         openapi::post("promote", "/v1/follow/promote", "Makes this follower the primary").repeated()
             .handler(promote)
             .more(

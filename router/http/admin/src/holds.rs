@@ -1,13 +1,11 @@
 //! History holds: `/v1/holds`.
 
-use caucus_accounts::ClusterPrivilege;
 use caucus_api::holds::{BACKUP_HOLD, HistoryHold, HistoryHolds, HoldCommand, NewHold};
 use caucus_http_types::holds::{self as shown, HoldBody, HoldSettings};
-use caucus_ring::FormatLevel;
 use serde_json::json;
 
 use super::body;
-use super::call::{HttpCall, TIMEOUT, require};
+use super::call::{HttpCall, TIMEOUT};
 use super::openapi::{self, Operation};
 use super::problem::{Code, Problem, invalid};
 use super::reply::Reply;
@@ -22,7 +20,6 @@ pub fn operations() -> Vec<Operation> {
         Code::NotSignedIn,
         Code::PermissionDenied,
         Code::InvalidRequest,
-        Code::MixedVersions,
     ];
     vec![
         openapi::get("list_holds", HOLDS, "Lists the history holds")
@@ -93,14 +90,7 @@ async fn release(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::HistoryH
 }
 
 async fn change(call: HttpCall<'_>, command: HoldCommand) -> Result<HistoryHolds, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
-    if !frontend.supports(FormatLevel::HoldsAndFollowing) {
-        // A denial takes precedence. `change_holds` checks the privilege on the other path.
-        require(frontend, ClusterPrivilege::Admin, deadline).await?;
-        let why = "history holds require format level 12; see `caucus cluster upgrade`";
-        return Err(Problem::new(Code::MixedVersions, why));
-    }
-    Ok(frontend.change_holds(command, deadline).await?)
+    Ok(call.frontend.change_holds(command, call.deadline).await?)
 }
 
 fn shown(state: &HistoryHolds) -> Reply<shown::HistoryHolds> {

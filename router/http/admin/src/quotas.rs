@@ -1,6 +1,6 @@
 //! Quotas on key prefixes.
 
-use caucus_accounts::{Change, ClusterPrivilege, LEGACY_QUOTAS_MAX, Quota};
+use caucus_accounts::{Change, ClusterPrivilege, Quota, SHORT_QUOTA_LIST_MAX};
 use caucus_http_types::accounts::{self as shown, QuotaSet, Quotas, Used};
 use serde_json::json;
 
@@ -23,7 +23,6 @@ pub fn operations() -> Vec<Operation> {
         Code::KeyEmpty,
         Code::KeyTooLong,
         Code::InvalidRequest,
-        Code::MixedVersions,
     ];
     vec![
         openapi::get("list_quotas", QUOTAS, "Lists quotas and their usage")
@@ -78,7 +77,7 @@ async fn show(call: HttpCall<'_>, changed: Option<&[u8]>) -> Result<Reply<Quotas
     let known = frontend.newest_accounts(deadline).await?;
     let names = KeyNames::of(frontend);
     let accounts = known.accounts();
-    let listed = match changed.filter(|_| accounts.quotas().len() > LEGACY_QUOTAS_MAX) {
+    let listed = match changed.filter(|_| accounts.quotas().len() > SHORT_QUOTA_LIST_MAX) {
         Some(prefix) => accounts.quota(prefix).map_or(&[][..], std::slice::from_ref),
         None => accounts.quotas(),
     };

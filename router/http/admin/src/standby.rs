@@ -10,7 +10,6 @@ use caucus_api::backup;
 use caucus_api::standby::MEDIA_TYPE;
 use caucus_follow::standby::PrimarySource;
 use caucus_follow::{FollowError, Follower, FollowerSlot, SourceError, SourceOptions};
-use caucus_ring::FormatLevel;
 use http::{HeaderValue, StatusCode};
 use prost::Message;
 use tokio::time::Instant;
@@ -27,7 +26,6 @@ pub fn operations() -> Vec<Operation> {
         Code::NotSignedIn,
         Code::PermissionDenied,
         Code::InvalidRequest,
-        Code::MixedVersions,
         Code::Unavailable,
     ];
     let all = read_operations().into_iter().chain(write_operations());
@@ -156,12 +154,7 @@ fn standby_id(call: &HttpCall<'_>) -> Result<u64, Problem> {
 /// Authorizes a request, and returns this node's handle to follower mode.
 async fn admit(frontend: &Frontend, deadline: Instant) -> Result<&Follower, Problem> {
     require(frontend, ClusterPrivilege::Admin, deadline).await?;
-    let map = frontend.map().ok_or_else(no_map)?;
-    if !map.pending().supports(FormatLevel::HoldsAndFollowing) {
-        let why =
-            "a standby requires format level 12 in its source: run `caucus cluster upgrade` there";
-        return Err(Problem::new(Code::MixedVersions, why));
-    }
+    frontend.map().ok_or_else(no_map)?;
     let follower = frontend.extension::<FollowerSlot>().0.get();
     follower.ok_or_else(|| Problem::new(Code::Unavailable, "the node is still starting"))
 }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::call::HttpCall;
 use super::json::ObjectWriter;
 use super::openapi::{self, Operation};
-use super::problem::{Code, Problem, invalid};
+use super::problem::{Problem, invalid};
 use super::reply::Reply;
 
 /// The longest wait for optional times, so that a history stays readable while the placement group has no quorum.
@@ -30,8 +30,7 @@ pub fn operations() -> Vec<Operation> {
             )
             .query(&["after", "limit", "timeout"])
             .param("after", openapi::number(), "only marks above this revision")
-            .limit(TIME_MARKS_MAX, "marks")
-            .fails(&[Code::MixedVersions]),
+            .limit(TIME_MARKS_MAX, "marks"),
     ]
 }
 
@@ -48,7 +47,6 @@ async fn list(call: HttpCall<'_>) -> Result<Reply<shown::TimeMarks>, Problem> {
         ..TimesQuery::default()
     };
     let times = call.frontend.list_time_marks(query, call.deadline).await?;
-    let times = times.ok_or_else(not_recorded)?;
     let marks = times.marks.iter().map(|mark| shown::TimeMark {
         revision: mark.revision,
         since_s: mark.since_s,
@@ -56,11 +54,6 @@ async fn list(call: HttpCall<'_>) -> Result<Reply<shown::TimeMarks>, Problem> {
     });
     let marks = marks.collect();
     Ok(Reply::ok(&shown::TimeMarks { marks }))
-}
-
-fn not_recorded() -> Problem {
-    let why = "revisions have no times below format level 8; use a revision, or see `caucus cluster upgrade`";
-    Problem::new(Code::MixedVersions, why)
 }
 
 /// The times of some revisions, as far as they are known.
@@ -78,7 +71,7 @@ impl KnownTimes {
         };
         let deadline = deadline.min(Instant::now() + OPTIONAL_WAIT_MAX);
         let times = frontend.time_marks(query, deadline).await;
-        KnownTimes(times.ok().flatten().unwrap_or_default().marks)
+        KnownTimes(times.unwrap_or_default().marks)
     }
 
     /// Writes the `time` of a revision. If only a span is known, `time` is its end and `earliest_time` its start.
@@ -109,7 +102,7 @@ pub(super) async fn moment(
         ..TimesQuery::default()
     };
     let times = frontend.time_marks(query, deadline).await?;
-    let moment = moment_in(&times.ok_or_else(not_recorded)?, second);
+    let moment = moment_in(&times, second);
     moment.map_err(|error| {
         invalid(match error {
             MomentError::Future(now) => {

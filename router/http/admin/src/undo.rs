@@ -29,8 +29,7 @@ pub fn operations() -> Vec<Operation> {
             .query(TIMEOUT)
             .takes::<Undo>()
             .example(serde_json::json!({ "prefix": "/app/", "to_revision": 1, "dry_run": true }))
-            .fails(&[Code::Compacted, Code::FutureRevision, Code::InvalidCursor])
-            .fails(&[Code::MixedVersions]),
+            .fails(&[Code::Compacted, Code::FutureRevision, Code::InvalidCursor]),
     ]
 }
 

@@ -29,7 +29,7 @@ impl From<config::Error> for Problem {
     fn from(error: config::Error) -> Problem {
         use caucus_recipes::config::Error;
         use caucus_recipes::config::schema::ValidationError::{
-            InvalidSchema, NotPortable, SchemaViolation, ValidationLimit,
+            InvalidSchema, SchemaViolation, ValidationLimit,
         };
         let code = match error {
             Error::Store(error) => return error.into(),
@@ -48,7 +48,6 @@ impl From<config::Error> for Problem {
                 return Problem::schema_violation(error.to_string(), &found.0);
             }
             Error::Validation(ValidationLimit { .. }) => Code::ValidationLimit,
-            Error::Validation(NotPortable { .. }) => Code::MixedVersions,
             Error::ValidatorBusy => Code::Busy,
         };
         Problem::new(code, error.to_string())
@@ -120,7 +119,6 @@ impl From<services::Error> for Problem {
             Error::Store(error) => return error.into(),
             Error::NotFound => Code::InstanceNotFound,
             Error::Superseded(_) => Code::ConditionFailed,
-            Error::MixedVersions => Code::MixedVersions,
             Error::Contended => Code::Busy,
         };
         Problem::new(code, error.to_string()).of_write()
@@ -187,7 +185,6 @@ impl From<RestoreError> for Problem {
             RestoreError::KeyLength(bytes) => crate::key::bad_length(bytes),
             RestoreError::TooLarge(why) => Problem::new(Code::ValueTooLarge, why),
             RestoreError::Occupied(why) => Problem::new(Code::Exists, why),
-            RestoreError::MixedVersions(why) => Problem::new(Code::MixedVersions, why),
             RestoreError::Forbidden(why) => Problem::new(Code::PermissionDenied, why),
             RestoreError::Impossible(why) => Problem::new(Code::Impossible, why),
             RestoreError::Unavailable(why) => Problem::new(Code::Unavailable, why),

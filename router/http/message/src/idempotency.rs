@@ -24,8 +24,8 @@ pub struct WriteIdentity<'a> {
     pub body: Option<&'a [u8]>,
     /// The query.
     pub params: &'a Params<'a>,
-    /// The parts whose concatenation replaces the body and the parameters below format level 14. `None` if the fingerprint
-    /// is the same at every level.
+    /// The parts whose concatenation replaces the body and the parameters in the fingerprints that releases up to 0.5.0 have
+    /// stored. `None` if those equal the canonical fingerprint.
     pub legacy: Option<&'a [&'a [u8]]>,
 }
 
@@ -56,7 +56,7 @@ impl<'a> WriteIdentity<'a> {
     /// Returns the canonical content: the headers, the body, and the name and decoded value of each given parameter in the
     /// order of the names. An empty last part keeps a legacy fingerprint from matching a canonical one.
     ///
-    /// A put has the same fingerprint at every level, so its lease has no name, and is an empty part if it is absent.
+    /// A put has the same fingerprint in every release, so its lease has no name, and is an empty part if it is absent.
     fn content(&self, headers: &[&'a [u8]]) -> Vec<&'a [u8]> {
         let allowed = self.params.allowed().iter().copied();
         let takes_lease = allowed.clone().any(|name| name == LEASE);
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
     use crate::query::tests::query;
 
-    /// A retry during a rolling upgrade must match the fingerprint that the other release has stored.
+    /// A retry after an upgrade must match the fingerprint that an earlier release has stored.
     #[test]
     fn a_put_and_a_delete_have_the_content_of_release_0_5() {
         let put = &["timeout", "lease", "key64"][..];

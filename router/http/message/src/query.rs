@@ -152,7 +152,7 @@ impl Query {
         form
     }
 
-    /// Returns the parameters that identify a recorded write below format level 14.
+    /// Returns the parameters that identify a write whose response release 0.5.0 has recorded.
     pub fn legacy_form(&self) -> Vec<Vec<u8>> {
         let params = self
             .iter()

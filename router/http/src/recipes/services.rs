@@ -62,8 +62,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             .query(TIMEOUT)
             .takes::<ServiceRegister>()
             .example(serde_json::json!({ "address": "127.0.0.1", "port": 7400, "tags": ["blue"] }))
-            .done()
-            .fails(&[Code::MixedVersions]),
+            .done(),
         openapi::delete("remove_instance", INSTANCE, "Removes an instance")
             .handler(deregister)
             .query(OWNER_PARAMS)
@@ -85,8 +84,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             .query(OWNER_PARAMS)
             .takes::<ServiceMaintenance>()
             .done()
-            .fails(OWNER_ERRORS)
-            .fails(&[Code::MixedVersions]),
+            .fails(OWNER_ERRORS),
         openapi::delete("end_maintenance", MAINTENANCE, "Ends a maintenance")
             .handler(end_maintenance)
             .query(OWNER_PARAMS)
@@ -179,7 +177,7 @@ async fn heartbeat(mut call: HttpCall<'_>, service: &str, id: &str) -> Result<An
     };
     let (maintenance, revision) =
         services::heartbeat(frontend, service, id, &health, registered, deadline).await?;
-    // A program for release 0.5 sends no `registered`, and expects status 204.
+    // A heartbeat without `registered` always receives status 204.
     let Some(maintenance) = maintenance.filter(|_| registered.is_some()) else {
         return Ok(reply::done_at(revision));
     };

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use caucus_access::Frontend;
 use caucus_recipes::responses::{ReplayRecord, ResponseSlot};
-use caucus_ring::FormatLevel;
 use caucus_router::Outcome;
 use http::request::Parts;
 use http::{Method, Response};
@@ -12,7 +11,7 @@ use http_body_util::{BodyExt, Either, Full};
 use tokio::time::{Instant, sleep};
 
 use super::ClientDisconnect;
-use super::seals::{RequestSeals, yield_to_rival};
+use super::seals::RequestSeals;
 use crate::admission;
 use crate::contract::IdempotencyUse;
 use crate::handler::Handled;
@@ -66,8 +65,7 @@ impl ResponseRecorder {
             slot: None,
         };
         // The handler reports a body that cannot be read.
-        if frontend.supports(FormatLevel::Release0_5)
-            && let Ok(body) = payload.peek().await
+        if let Ok(body) = payload.peek().await
             && let Some(seals) = RequestSeals::of(frontend, parts, query, &body)
         {
             let timeout = timeout_of(frontend, parts, query);
@@ -108,10 +106,11 @@ impl ResponseRecorder {
                 true => in_progress(),
                 false => Problem::from(error),
             };
-            let (mut slot, other) = seals.look_up(frontend, deadline).await.map_err(failed)?;
+            let (mut slot, legacy) = seals.look_up(frontend, deadline).await.map_err(failed)?;
             let now_ms = (frontend.options().unix_ms)();
-            match slot.found.as_ref().map(|it| (it.status, it.expires_ms)) {
-                Some((1.., _)) => return Ok(Some(slot)),
+            let found = legacy.as_ref().unwrap_or(&slot).found.as_ref();
+            match found.map(|record| (record.status, record.expires_ms)) {
+                Some((1.., _)) => return Ok(Some(legacy.unwrap_or(slot))),
                 Some((0, expires_ms)) if now_ms < expires_ms => {}
                 Some(_) if !may_run_again => return Err(in_progress()),
                 Some(_) | None if !slot.admit() => return Ok(None),
@@ -127,14 +126,8 @@ impl ResponseRecorder {
                         expires_ms: now_ms + lifetime.as_millis() as u64,
                         ..ReplayRecord::default()
                     };
-                    if self.is_cluster_new {
+                    if self.is_cluster_new || slot.store(claim, deadline).await.map_err(failed)? {
                         return Ok(Some(slot));
-                    }
-                    if slot.store(claim, deadline).await.map_err(failed)? {
-                        let has_yielded = yield_to_rival(frontend, &slot, other, deadline).await;
-                        if !has_yielded.map_err(failed)? {
-                            return Ok(Some(slot));
-                        }
                     }
                 }
             }

@@ -2,7 +2,6 @@
 
 use caucus_access::{Frontend, RequestSeal};
 use caucus_recipes::responses::ResponseSlot;
-use caucus_ring::FormatLevel;
 use caucus_router::Error;
 use http::request::Parts;
 use serde_json::Value;
@@ -15,10 +14,10 @@ use crate::query::Query;
 /// The names that the record of a request can have. They cover the whole request, so a different request with the same key
 /// has its own record.
 pub(super) struct RequestSeals {
-    /// The seal of a new record: the canonical one from format level 14, and otherwise the legacy one.
-    own: RequestSeal,
-    /// The seal of the other levels, if it differs.
-    alternate: Option<RequestSeal>,
+    /// The seal of a new record.
+    canonical: RequestSeal,
+    /// The seal under which release 0.5.0 has stored the record, if it differs. It is only looked up.
+    legacy: Option<RequestSeal>,
 }
 
 impl RequestSeals {
@@ -51,19 +50,18 @@ impl RequestSeals {
             let params = params.iter().map(Vec::as_slice);
             frontend.seal_request(&Vec::from_iter(request.iter().copied().chain(params)))
         };
-        let (own, alternate) = match frontend.supports(FormatLevel::Release0_6) {
-            true => (query.canonical_form(), query.legacy_form()),
-            false => (query.legacy_form(), query.canonical_form()),
-        };
+        let canonical = query.canonical_form();
+        let legacy = query.legacy_form();
         let seals = RequestSeals {
-            own: seal(&own)?,
-            alternate: match alternate == own {
-                true => None,
-                false => Some(seal(&alternate)?),
+            canonical: seal(&canonical)?,
+            legacy: if legacy == canonical {
+                None
+            } else {
+                Some(seal(&legacy)?)
             },
         };
         // Without a secret, the record's name would be a fast hash of the password.
-        (seals.own.is_secret || !may_set_password(path, body)).then_some(seals)
+        (seals.canonical.is_secret || !may_set_password(path, body)).then_some(seals)
     }
 
     /// Fails early and without an effect if a group that can have the record is known to be unavailable.
@@ -72,46 +70,26 @@ impl RequestSeals {
         frontend: &Frontend,
         deadline: Instant,
     ) -> Result<(), Error> {
-        ResponseSlot::check_group(frontend, &self.own, deadline).await?;
-        match &self.alternate {
-            Some(alternate) => ResponseSlot::check_group(frontend, alternate, deadline).await,
+        ResponseSlot::check_group(frontend, &self.canonical, deadline).await?;
+        match &self.legacy {
+            Some(legacy) => ResponseSlot::check_group(frontend, legacy, deadline).await,
             None => Ok(()),
         }
     }
 
-    /// Returns the slot that has a record, or else the slot for a new one. Also returns the seal of the other slot.
+    /// Returns the canonical slot, and the legacy one if only that has a record.
     pub(super) async fn look_up(
         &self,
         frontend: &Frontend,
         deadline: Instant,
-    ) -> Result<(ResponseSlot, Option<&RequestSeal>), Error> {
-        let own = ResponseSlot::look_up(frontend, self.own.clone(), deadline).await?;
-        if let (None, Some(alternate)) = (&own.found, &self.alternate) {
-            let slot = ResponseSlot::look_up(frontend, alternate.clone(), deadline).await?;
-            if slot.found.is_some() {
-                return Ok((slot, Some(&self.own)));
-            }
-        }
-        Ok((own, self.alternate.as_ref()))
+    ) -> Result<(ResponseSlot, Option<ResponseSlot>), Error> {
+        let slot = ResponseSlot::look_up(frontend, self.canonical.clone(), deadline).await?;
+        let (None, Some(seal)) = (&slot.found, &self.legacy) else {
+            return Ok((slot, None));
+        };
+        let legacy = ResponseSlot::look_up(frontend, seal.clone(), deadline).await?;
+        Ok((slot, legacy.found.is_some().then_some(legacy)))
     }
-}
-
-/// Releases a new claim if the request's other slot has a record too, and returns whether it did. Two nodes that disagree on
-/// the format level claim different slots, and at least one of them then sees the other's claim.
-pub(super) async fn yield_to_rival(
-    frontend: &Frontend,
-    claimed: &ResponseSlot,
-    other: Option<&RequestSeal>,
-    deadline: Instant,
-) -> Result<bool, Error> {
-    let Some(other) = other else {
-        return Ok(false);
-    };
-    let rival = ResponseSlot::look_up(frontend, other.clone(), deadline).await?;
-    if rival.found.is_some() {
-        claimed.release(deadline).await?;
-    }
-    Ok(rival.found.is_some())
 }
 
 /// Returns the body of a fetch without `wait`, because a retry sends only the remaining time.

@@ -50,7 +50,7 @@ pub(super) struct HttpWatchRequest {
     pub(super) progress: Option<Duration>,
     /// Whether the watch ends if one of its groups makes no progress.
     pub(super) requires_leader: bool,
-    /// Whether a large revision may span several messages. A header selects this, because earlier releases ignore it.
+    /// Whether a large revision may span several messages. A header selects this.
     pub(super) accepts_fragments: bool,
     /// The timeout of each internal request that the stream makes.
     pub(super) timeout: Duration,

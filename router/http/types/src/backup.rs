@@ -120,7 +120,7 @@ pub struct RestoreStateChange {
     /// With `abandoned`: lists the prefixes and changes nothing.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dry_run: bool,
-    /// The ID of this run, from format level 13. `reverted` then ends only this run, and `finished` also earlier ones.
+    /// The ID of this run. `reverted` then ends only this run, and `finished` also earlier ones.
     #[serde(default, skip_serializing_if = "is_default")]
     pub run: u64,
 }

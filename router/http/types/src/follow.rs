@@ -131,7 +131,6 @@ pub struct ComparedPart<D = FollowDifference> {
     pub keys: u64,
     /// The revision at which both stores were read.
     pub revision: u64,
-    // Release 0.4.0 lacks this field.
     #[serde(default)]
     pub warnings: Vec<String>,
 }

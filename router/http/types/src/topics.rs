@@ -35,9 +35,7 @@ pub struct Retention {
 pub struct Topic {
     #[serde(default)]
     pub topic: String,
-    // Releases up to 0.4.0 report no generation.
-    #[schemars(with = "u64")]
-    pub generation: Option<u64>,
+    pub generation: u64,
     pub first: u64,
     pub next: u64,
     #[serde(default)]
@@ -100,7 +98,6 @@ pub struct MessageInfo {
     pub value64: Option<String>,
     pub content_type: String,
     pub time_ms: u64,
-    // Releases up to 0.4.0 report no generation, and 0 matches every generation in a request.
     pub generation: u64,
 }
 
@@ -147,7 +144,6 @@ impl<'de> Deserialize<'de> for TopicEvent {
     }
 }
 
-// The Rust client composes this event for releases up to 0.4.0, which have no generations.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct TopicGap {
@@ -155,12 +151,8 @@ pub struct TopicGap {
     pub from: u64,
     /// The offset at which the stream continues.
     pub first: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "u64", !skip_serializing_if)]
-    pub generation: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "bool", !skip_serializing_if)]
-    pub recreated: Option<bool>,
+    pub generation: u64,
+    pub recreated: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]

@@ -114,7 +114,7 @@ fn options_have_their_own_key(client: &mut Client, port: u16) {
             client.get("/v1/services/options").done()["instances"][0]["check"],
             check
         );
-        // Release 0.5 drops an instance with any other field.
+        // The options have their own key, because a reader drops an instance with any other field.
         let mut released = checked(port, json!({"tcp": port, "interval": 3600, "timeout": 2}));
         released["ttl"] = json!(10806);
         assert_eq!(
@@ -280,7 +280,7 @@ fn no_probe_overrides_maintenance(client: &mut Client) {
     wait_until("a passing probe", LIMIT, || {
         client.get(health).status == 200
     });
-    // DNS and release 0.5 read only this status.
+    // DNS reads only this status.
     assert_eq!(client.get(health).done()["value"]["status"], "critical");
     assert_fields(
         &client.get(target).done(),

@@ -11,7 +11,6 @@ const REFUSED: &[Code] = &[Code::NotSignedIn, Code::PermissionDenied];
 const CHANGED: &[Code] = &[
     Code::NotSignedIn,
     Code::PermissionDenied,
-    Code::MixedVersions,
     Code::BadName,
     Code::RoleNotFound,
     Code::RootNeeded,

@@ -61,7 +61,6 @@ pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem>
     Ok(response)
 }
 
-/// Newer options are headers, because nodes of earlier releases reject unknown parameters.
 fn numeric_header<T: FromStr>(parts: &Parts, name: &str) -> Result<Option<T>, Problem> {
     let parse = |value: &HeaderValue| {
         let number = value.to_str().ok().and_then(|text| text.parse().ok());

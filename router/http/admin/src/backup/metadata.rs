@@ -32,7 +32,7 @@ pub(super) fn operation() -> Operation {
         )
         .param("sequence_offset", offset, "advances all sequences")
         .takes_value()
-        .fails(&[Code::InvalidRequest, Code::MixedVersions])
+        .fails(&[Code::InvalidRequest])
 }
 
 /// The body is the cluster metadata as backup entries.
@@ -43,7 +43,6 @@ async fn restore(call: HttpCall<'_>) -> Result<Reply<MetadataRestored>, Problem>
     let dry_run = params.flag("dry_run")?;
     // Authorize before reading a large body.
     frontend.allow_full_restore(deadline).await?;
-    frontend.check_full_restore_level()?;
     let metadata = ClusterMetadata::from_stream(call.payload.read_up_to(BODY_BYTES_MAX).await?);
     let metadata = metadata.map_err(|error| invalid(error.to_string()))?;
     let lineage = metadata.lineage.clone().filter(|_| !dry_run);

@@ -19,7 +19,7 @@ pub(super) fn operation() -> Operation {
         .query(TIMEOUT)
         .takes::<RestoreStateChange>()
         .example(json!({ "state": "abandoned", "dry_run": true }))
-        .fails(&[Code::InvalidRequest, Code::MixedVersions])
+        .fails(&[Code::InvalidRequest])
 }
 
 async fn record(call: HttpCall<'_>) -> Result<Reply<RestoreStateChanged>, Problem> {

@@ -26,7 +26,6 @@ use crate::reply::{Answer, Reply};
 
 /// The error codes with which the placement leader may reject an operation.
 pub(super) const REFUSALS: &[Code] = &[
-    Code::MixedVersions,
     Code::NodeNotFound,
     Code::GroupNotFound,
     Code::VnodeNotFound,
@@ -149,7 +148,8 @@ fn of_rebalancing() -> [openapi::Operation; 4] {
             "Raises the format level to enable a release's new features",
         )
         .repeated()
-        .handler(self::upgrade),
+        .handler(self::upgrade)
+        .fails(&[Code::MixedVersions]),
         openapi::post("pause", pause, "Pauses automatic rebalancing").handler(self::pause),
         openapi::post("resume", resume, "Resumes automatic rebalancing").handler(self::resume),
         openapi::post(
@@ -298,10 +298,7 @@ pub(super) fn done(
 
 pub(super) fn failure(error: PlacementError) -> Problem {
     match error {
-        PlacementError::Invalid(_) => Problem::new(
-            Code::MixedVersions,
-            "the placement leader runs an older release that does not support this operation",
-        ),
+        PlacementError::Invalid(why) => invalid(why),
         PlacementError::Refused(why) => Problem::new(Code::BadTarget, why),
         error => Problem::new(Code::Unavailable, error.to_string()),
     }
@@ -309,7 +306,7 @@ pub(super) fn failure(error: PlacementError) -> Problem {
 
 /// Maps a rejection to its code. An unknown one, as from a newer release, becomes `BadTarget`.
 pub(super) fn code(refusal: &str) -> Code {
-    let mut known = REFUSALS.iter().copied();
+    let mut known = REFUSALS.iter().copied().chain([Code::MixedVersions]);
     let found = known.find(|code| code.name() == refusal);
     found.unwrap_or(Code::BadTarget)
 }

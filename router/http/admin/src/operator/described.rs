@@ -64,7 +64,7 @@ fn views() -> Vec<Operation> {
 
 fn of_rebalancing() -> Vec<Operation> {
     let (plan, explain) = ("/v1/rebalance/plan", "/v1/rebalance/explain");
-    let codes = &[Code::MixedVersions, Code::BadTarget];
+    let codes = &[Code::BadTarget];
     vec![
         get(
             "get_rebalance",

@@ -48,10 +48,9 @@ pub(super) async fn transfer(
     };
     match answered.map(|reply| reply.body) {
         Ok(Some(ReplyBody::LeadTransfer(reported))) => described(group, to, reported),
-        // The leader does not recognize the request type.
-        Ok(_) | Err(Failure::Invalid(_)) => Err(Problem::new(
+        Ok(_) => Err(Problem::new(
             Code::Unavailable,
-            "the leader runs an older release that does not support leadership transfer",
+            "the leader returned an unexpected response type",
         )),
         Err(failure) => Err(Problem::new(Code::Unavailable, failure.to_string())),
     }

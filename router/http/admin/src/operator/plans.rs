@@ -4,7 +4,7 @@ use caucus_api::placement::operate::Operation;
 use caucus_api::placement::plan_status::{PlanOrigin, PlanState};
 use caucus_api::placement::{ListPlans, MoveReplica, Plan, PlanStatus, PlannedGroup, PlannedMove};
 use caucus_http_types::rebalance::{self as shown, Applied, PlanToApply};
-use caucus_ring::{Epoch, FormatLevel};
+use caucus_ring::Epoch;
 use http::StatusCode;
 
 use super::change::done;
@@ -14,21 +14,7 @@ use crate::openapi;
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::Reply;
 
-/// Detects the undo of release 0.4.0, which rewrites `epoch` and `steps`, and repeats the other changes unreversed.
-fn moves_only_vnodes(planned: &PlanToApply) -> bool {
-    match &planned.original {
-        Some(it) => it.epoch != planned.epoch || (it.steps > 0 && planned.steps().is_empty()),
-        None => planned.groups.is_some(),
-    }
-}
-
-fn requested(mut planned: PlanToApply) -> Result<Operation, Problem> {
-    if moves_only_vnodes(&planned) {
-        planned.replicas.clear();
-        planned.new_groups.clear();
-        planned.removed_groups.clear();
-        planned.range_moves.clear();
-    }
+fn requested(planned: PlanToApply) -> Result<Operation, Problem> {
     let moves = planned.steps.into_iter().flatten().map(|step| PlannedMove {
         from: step.from,
         to: step.to,
@@ -56,7 +42,6 @@ fn requested(mut planned: PlanToApply) -> Result<Operation, Problem> {
             "a plan with steps must include the `epoch` that it was made for",
         ));
     }
-    // An earlier release would ignore a flag, but rejects an unknown operation.
     Ok(match planned.dry_run {
         true => Operation::CheckPlan(plan),
         false => Operation::Plan(plan),
@@ -67,7 +52,7 @@ pub(super) fn history_view() -> openapi::Operation {
     let summary = "Lists the running and the recent plans with their outcomes, newest first";
     openapi::get("list_plans", "/v1/rebalance/history", summary)
         .shows(history)
-        .fails(&[Code::MixedVersions, Code::BadTarget])
+        .fails(&[Code::BadTarget])
 }
 
 pub(super) async fn apply_plan(mut call: HttpCall<'_>) -> Result<Reply<Applied>, Problem> {
@@ -98,10 +83,6 @@ pub(super) async fn apply_plan(mut call: HttpCall<'_>) -> Result<Reply<Applied>,
 
 async fn history(call: HttpCall<'_>) -> Result<Reply<Vec<shown::PlanStatus>>, Problem> {
     let frontend = &call.views.system;
-    let map = frontend.map().ok_or_else(no_map)?;
-    if !map.pending().supports(FormatLevel::Release0_5) {
-        return Ok(Reply::ok(&Vec::new()));
-    }
     let requested = Operation::ListPlans(ListPlans {});
     let listed = done(frontend.operate(requested, call.deadline).await)?;
     // After this wait, a read through this node shows the result of a completed plan.
@@ -133,27 +114,7 @@ fn describe(plan: &PlanStatus) -> shown::PlanStatus {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
-
     use super::*;
-
-    #[test]
-    fn the_undo_of_an_earlier_release_moves_only_vnodes() {
-        let other_changes = |original: Value| {
-            let mut body = json!({"epoch": 7, "groups": [], "removed_groups": [4]});
-            body["replicas"] = json!([{"group": 1, "from": 2, "to": 4}]);
-            body["original"] = original;
-            let planned: PlanToApply = serde_json::from_str(&body.to_string()).unwrap();
-            let Ok(Operation::Plan(plan)) = requested(planned) else {
-                panic!("the plan was refused");
-            };
-            plan.replicas.len() + plan.removed_groups.len()
-        };
-        assert_eq!(other_changes(json!({"epoch": 7, "steps": 0})), 2);
-        assert_eq!(other_changes(json!({"epoch": 5, "steps": 0})), 0);
-        assert_eq!(other_changes(json!({"epoch": 7, "steps": 1})), 0);
-        assert_eq!(other_changes(Value::Null), 0);
-    }
 
     #[test]
     fn replica_moves_and_dry_runs_reach_the_placement_leader() {

@@ -19,7 +19,6 @@ pub(super) fn operation() -> openapi::Operation {
         .handler(recover)
         .takes::<GroupsRecover>()
         .fails(&[
-            Code::MixedVersions,
             Code::GroupNotFound,
             Code::NotRecoverable,
             Code::StalePlan,
@@ -60,7 +59,6 @@ async fn discard(call: HttpCall<'_>, named: &str) -> Result<Reply<SetAsideDiscar
 
 fn code(error: &RecoveryError) -> Code {
     match error {
-        RecoveryError::FormatLevel(_) => Code::MixedVersions,
         RecoveryError::UnknownGroup(_) => Code::GroupNotFound,
         RecoveryError::Refused(_) => Code::NotRecoverable,
         RecoveryError::OtherNodes(_) => Code::StalePlan,

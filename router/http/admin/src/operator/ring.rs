@@ -10,7 +10,7 @@ use caucus_http_types::rebalance::{
     Rebalance, RebalancePlan, ReplicaStep, RunningReplicaMove, Step, VnodeMoveState,
 };
 use caucus_http_types::ring::{Ring, Share, Vnode as ShownVnode};
-use caucus_ring::{ClusterMap, FormatLevel, GroupId, NodeId, ReplicaId, Vnode, VnodeMove};
+use caucus_ring::{ClusterMap, GroupId, NodeId, ReplicaId, Vnode, VnodeMove};
 
 use super::top::rounded;
 use super::{KeyNames, splits};
@@ -155,7 +155,7 @@ pub(super) fn may_have_progress(map: &ClusterMap) -> bool {
         && pending.draining.is_empty()
         && pending.resizing.is_empty()
         && directories.iter().all(|it| it.target.is_none());
-    !is_idle && pending.supports(FormatLevel::Release0_6)
+    !is_idle
 }
 
 /// Describes current and planned moves, their progress, and each group's share.

@@ -28,7 +28,6 @@ pub(super) fn operations() -> [openapi::Operation; 3] {
         Code::PrefixNotEmpty,
         Code::OtherVersion,
         Code::InProgress,
-        Code::MixedVersions,
         Code::BadTarget,
         Code::Unavailable,
     ];

@@ -35,8 +35,7 @@ pub(super) fn node(seen: &ObservedCluster, node: &Node) -> shown::NodeInfo {
         groups: None,
         in_placement: seen.map.placement().replica_on(id).is_some(),
         leads: groups().filter(|it| seen.leader(it) == Some(id)).count() as u64,
-        // The first release does not report its level.
-        level: about.map(|it| it.level.max(1)),
+        level: about.map(|about| about.level),
         node: id.0,
         peer_address: node.peer_address.clone(),
         release: about.map(|it| it.release.clone()),

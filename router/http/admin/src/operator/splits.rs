@@ -137,7 +137,6 @@ async fn change(call: HttpCall<'_>) -> Result<Reply<SplitChanged>, Problem> {
 
 fn no_points(error: SplitPointsError) -> Problem {
     let code = match error {
-        SplitPointsError::Unsupported => Code::MixedVersions,
         SplitPointsError::InvalidDirectory(_) | SplitPointsError::TooFewKeys(_) => {
             Code::InvalidRequest
         }

@@ -55,7 +55,7 @@ async fn by_load(
 ) -> Result<Vec<Busy>, Problem> {
     let map = frontend.map().ok_or_else(seen::no_map)?;
     let load = frontend.load(Instant::now() + seen::REPORT_TIMEOUT).await;
-    let why = "the placement leader is not responding or runs an older release";
+    let why = "the placement leader is not responding";
     let load = load.ok_or_else(|| Problem::new(Code::Unavailable, why))?;
     Ok(rank(&map, &load, rows))
 }

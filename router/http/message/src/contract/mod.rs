@@ -106,7 +106,7 @@ impl WriteContract {
         let mut ignored = IgnoredParts::default();
         if let Some(shapes) = &self.body {
             let body = match payload.peek().await {
-                // A handler that reads the body reports its size. The others accept any size, as in release 0.4.0.
+                // A handler that reads the body reports its size. The others accept any size.
                 Err(problem) if problem.code == Code::BodyTooLarge => Bytes::new(),
                 // The missing part of a body may restrict the write.
                 read => read?,

@@ -91,7 +91,6 @@ const CHANGES: &[Code] = &[
     Code::KeyNotFound,
     // Returned for a namespace, which has no value.
     Code::MethodNotAllowed,
-    Code::MixedVersions,
     Code::NoVersion,
     Code::OtherVersion,
     Code::MalformedJson,

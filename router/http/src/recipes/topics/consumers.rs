@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::messages::{page_limits, shown_message, shown_page};
 use super::{begin_of, generation};
-use crate::call::{self, HttpCall, TIMEOUT, check_count, wait};
+use crate::call::{self, HttpCall, check_count, wait};
 use crate::problem::{Code, Problem, invalid};
 use crate::reply::{self, Answer, Reply};
 use crate::retries::ClientDisconnect;
@@ -136,9 +136,7 @@ pub(super) async fn fetch(
     topic: &str,
     name: &str,
 ) -> Result<Reply<FetchedMessages>, Problem> {
-    // For compatibility, an invalid timeout selects the default.
-    let timeout = call.timeout(&call.checked_query(TIMEOUT)?);
-    let timeout = timeout.unwrap_or(call.frontend.options().timeout);
+    let timeout = call.timeout(call.params)?;
     let (requested, _) = call.json::<ConsumerFetch>().await?;
     call::check_name(&requested.member)?;
     let count = requested.count.unwrap_or(1);

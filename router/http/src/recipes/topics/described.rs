@@ -166,7 +166,6 @@ fn of_their_work() -> Vec<Operation> {
         .handler(consumers::fetch)
         .long()
         .query(TIMEOUT)
-        .unparsed()
         .takes::<ConsumerFetch>(),
     ];
     let operations = operations.into_iter();

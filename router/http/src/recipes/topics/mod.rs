@@ -40,7 +40,7 @@ async fn show(call: HttpCall<'_>, topic: &str) -> Result<Reply<Topic>, Problem> 
     let status = topics::show(call.frontend, topic, call.deadline).await?;
     let shown = Topic {
         topic: topic.to_owned(),
-        generation: Some(status.generation.0),
+        generation: status.generation.0,
         first: status.first,
         next: status.next,
         bytes: status.bytes,

@@ -5,7 +5,6 @@ use caucus_http_types::topics::{TopicEvent, TopicGap};
 use caucus_recipes::topics::{
     self, Error, StartOffset, StoredMessage, Subscription, TopicDelivery, TopicPosition,
 };
-use caucus_ring::FormatLevel;
 
 use super::messages::shown_message;
 use super::{begin, generation};
@@ -61,7 +60,6 @@ fn stream(call: &HttpCall<'_>, subscription: Subscription) -> Streamed {
     let subscribed = Subscribed {
         subscription,
         key: call.params.get("key").map(Bytes::copy_from_slice),
-        allows_negative_id: call.frontend.supports(FormatLevel::Release0_6),
     };
     let frames = Frames::requested(call.parts);
     frames::respond(
@@ -78,8 +76,6 @@ struct Subscribed {
     subscription: Subscription,
     /// Delivers only messages with this key.
     key: Option<Bytes>,
-    /// Whether all nodes accept the ID -1. An `EventSource` does not reconnect after a refusal.
-    allows_negative_id: bool,
 }
 
 impl MessageSource for Subscribed {
@@ -94,8 +90,8 @@ impl MessageSource for Subscribed {
                 let gap = TopicGap {
                     from,
                     first: to.offset,
-                    generation: Some(to.generation.0),
-                    recreated: Some(is_recreated),
+                    generation: to.generation.0,
+                    recreated: is_recreated,
                 };
                 frames.send(None, &TopicEvent::Gone(gap));
                 return Ok(());
@@ -114,6 +110,6 @@ impl MessageSource for Subscribed {
         let TopicPosition { generation, offset } = self.subscription.position();
         let id = i64::try_from(offset).ok()? - 1;
         let generation = Some(generation.0);
-        (id >= 0 || self.allows_negative_id).then_some(StreamPosition { id, generation })
+        Some(StreamPosition { id, generation })
     }
 }

@@ -2,7 +2,6 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
 
 use crate::ring::RangeMove;
 use crate::{is_default, or_default};
@@ -44,12 +43,6 @@ pub struct PlanToApply {
         skip_serializing_if = "Vec::is_empty"
     )]
     pub range_moves: Vec<PlanRangeMove>,
-    /// If `epoch` differs from the original or all `steps` were removed, the plan moves only vnodes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub original: Option<OriginalPlan>,
-    /// With this field and without `original`, the plan predates release 0.5.0, and moves only vnodes.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub groups: Option<Value>,
     /// Validates the plan and returns its steps, without starting it.
     #[serde(
         default,
@@ -95,13 +88,6 @@ pub struct PlanNewGroup {
 pub struct PlanRangeMove {
     pub from: u32,
     pub to: u32,
-}
-
-/// The epoch and the number of steps with which the server returned a plan.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub struct OriginalPlan {
-    pub epoch: u64,
-    pub steps: u64,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -185,7 +171,8 @@ pub struct NewGroupStep {
     pub nodes: Vec<u32>,
 }
 
-/// The epoch and the number of steps of a plan, by which the server detects an edit.
+/// The epoch and the number of steps with which the server has returned a plan.
+// A node of release 0.6.0 applies only the vnode moves of a plan without them, which matters during a rolling upgrade.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct PlanSummary {
