@@ -17,7 +17,6 @@ use caucus_api::shard::Compact;
 use caucus_api::{CommandBody, Failure, ReplyBody};
 use caucus_engine::{Engine, Error, SpaceState, keys};
 use caucus_metrics::BackgroundTask;
-use caucus_ring::FormatLevel;
 use caucus_state::COPY_LOCK;
 use caucus_state::compaction::{note_removed, remove, remove_relocated};
 use tokio::time::{Instant, timeout_at};
@@ -45,7 +44,7 @@ pub(crate) async fn compact(
     deadline: Instant,
 ) -> Result<ReplyBody, Failure> {
     let revision = compact.revision;
-    compact.breaks_pins &= !compact.keeps_history && replica.supports(FormatLevel::Release0_6);
+    compact.breaks_pins &= !compact.keeps_history;
     let (compacted, broken_below) = {
         let view = replica.published.view();
         let compacted = view.oldest_readable(!compact.keeps_history);

@@ -1,4 +1,4 @@
-//! Drives the conversion of a group to separately stored values, once the cluster's format level allows it.
+//! Drives the conversion of a group to separately stored values. A new group takes one step.
 //!
 //! The leader proposes one bounded step at a time and rests between steps, so writes continue. `state/layout.rs` applies them.
 
@@ -9,7 +9,7 @@ use caucus_api::shard::Convert;
 use caucus_api::{CommandBody, Failure};
 use caucus_engine::{Engine, Space, keys};
 use caucus_metrics::BackgroundTask;
-use caucus_ring::{ClusterMap, FormatLevel, GroupId};
+use caucus_ring::{ClusterMap, GroupId};
 use caucus_state::layout;
 use caucus_sync::watch;
 use metrics::Gauge;
@@ -36,8 +36,7 @@ pub(crate) async fn run(
         let now = *leadership.borrow_and_update();
         let is_due = maps.borrow_and_update().as_ref().is_some_and(|map| {
             let known = map.group(GroupId(group));
-            map.pending().supports(FormatLevel::SeparateValues)
-                && known.is_some_and(|known| known.state.can_serve())
+            known.is_some_and(|known| known.state.can_serve())
         });
         let mut pause = Duration::MAX;
         if now.here && is_due {
@@ -71,7 +70,11 @@ async fn convert(replica: &LocalReplica, term: u64) -> Result<(), Failure> {
         };
         remaining.set(remaining_bytes);
         if begun >= report_at {
-            tracing::info!(group, remaining_bytes, "converting data to format level 7");
+            tracing::info!(
+                group,
+                remaining_bytes,
+                "converting data to separately stored values"
+            );
             report_at = begun + REPORT_EVERY;
         }
         replica.check_space()?;

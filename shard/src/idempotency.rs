@@ -6,14 +6,11 @@ use std::time::Duration;
 use caucus_api::shard::{Batch, Txn, Write};
 use caucus_api::{CommandBody, Failure, LeaseStepKind, TxnOp, WriteAction};
 use caucus_metrics::BackgroundTask;
-use caucus_state::idempotency::is_indexed;
 use tokio::time::{Instant, sleep};
 
 use crate::failure::{engine_failure, queue_is_full};
 use crate::replica::LocalReplica;
 
-/// The default limit below format level 14, where each record takes memory.
-const LEGACY_KEYS_MAX: usize = 100_000;
 /// The longest interval between two ticks. A leader change prolongs the window by the time since the last entry.
 const TICK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// A short window has this many ticks.
@@ -25,8 +22,7 @@ pub(crate) fn admit(
     write: &Write,
     keys_max: Option<usize>,
 ) -> Result<(), Failure> {
-    let is_on_disk = replica.indexes_requests();
-    let Some(keys_max) = keys_max.or((!is_on_disk).then_some(LEGACY_KEYS_MAX)) else {
+    let Some(keys_max) = keys_max else {
         return Ok(());
     };
     let (names, leadership) = (replica.published.view().names, replica.group.leadership());
@@ -38,7 +34,7 @@ pub(crate) fn admit(
     // An entry deletes expired records before it executes its writes.
     let (_, horizon) = replica.idempotency_time(leadership.term);
     let is_admitted = keys_max > 0 && names.has_expired(horizon)
-        || is_release(write) && (is_on_disk || count < 2 * keys_max)
+        || is_release(write)
         || replica
             .published
             .has_request(&write.id.unwrap_or_default())
@@ -92,16 +88,8 @@ pub(crate) async fn tick_while_idle(replica: Arc<LocalReplica>, window: Duration
 
 /// Proposes ticks until the stored time is recent and no expired record remains.
 async fn tick(replica: &LocalReplica, term: u64, interval: Duration) -> Result<(), Failure> {
-    if !replica.indexes_requests() {
+    if replica.published.view().names.count == 0 {
         return Ok(());
-    }
-    let names = replica.published.view().names;
-    if names.count == 0 {
-        return Ok(());
-    }
-    if !is_indexed(names.time) {
-        // The time of earlier levels can go back in entries that are not applied yet.
-        replica.confirm().await?;
     }
     // The first call of a term starts the clock.
     let (time_ms, forget_before_ms) = replica.idempotency_time(term);
@@ -113,6 +101,7 @@ async fn tick(replica: &LocalReplica, term: u64, interval: Duration) -> Result<(
             return Ok(());
         }
         let batch = Batch {
+            level: replica.batch_level(),
             time_ms,
             forget_before_ms,
             ..Batch::default()

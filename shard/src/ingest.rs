@@ -52,8 +52,8 @@ pub(crate) async fn propose(
             copied.items.iter_mut().for_each(pack_record);
         }
         if let Some(IngestStep::Requests(copied)) = &mut ingest.step {
-            // Only disk space bounds the records from format level 14.
-            if !copied.requests.is_empty() && replica.indexes_requests() {
+            // Only disk space bounds the records.
+            if !copied.requests.is_empty() {
                 replica.check_space()?;
             }
             (copied.time_ms, _) = replica.idempotency_time(term);

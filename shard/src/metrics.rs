@@ -71,9 +71,9 @@ caucus_metrics::table! {
     MOVED_BYTES = describe_counter "caucus_shard_moved_bytes_total" in Bytes;
     /// Time for which moving vnodes were frozen
     MOVE_STILL = describe_histogram "caucus_shard_move_still_seconds" in Seconds;
-    /// Steps of the conversion to format level 7 in groups that this node leads
+    /// Steps of the conversion to separately stored values in groups that this node leads
     CONVERSION_STEPS = describe_counter "caucus_shard_conversion_steps_total" in Count;
-    /// Estimated data still to convert to format level 7 in groups that this node leads
+    /// Estimated data still to convert to separately stored values in groups that this node leads
     UNCONVERTED = describe_gauge "caucus_shard_unconverted_bytes" in Bytes;
     /// Time from proposing a log entry to receiving its result
     ENTRY_SECONDS = describe_histogram "caucus_shard_entry_seconds" in Seconds;

@@ -40,7 +40,7 @@ pub struct Options {
     /// The minimum retention of idempotency keys (`Idempotency-Key`).
     pub idempotency_window: Duration,
     /// The maximum number of idempotency keys per group. At the limit, new keys are rejected until old ones expire. The
-    /// copies that come with a key range do not count. `None` sets no limit from format level 14.
+    /// copies that come with a key range do not count. `None` sets no limit.
     pub idempotency_keys_max: Option<usize>,
     /// The rate limit, in bytes per second, that the node's moves share while their vnodes are still served.
     pub move_bytes_per_second: u64,

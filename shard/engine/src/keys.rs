@@ -77,7 +77,7 @@ pub mod state_kind {
     pub const OPEN: u8 = 13;
     /// Large values, by the revision that wrote them.
     pub const VALUE: u8 = 14;
-    /// The timestamps of idempotency records, by request id. Requires format level 14.
+    /// The timestamps of idempotency records, by request id.
     pub const IDEMPOTENCY_INDEX: u8 = 15;
 }
 

@@ -107,7 +107,7 @@ impl Group {
         }
     }
 
-    /// Whether the replica is protected because of a mismatch, which requires format level 13.
+    /// Whether the replica is protected because of a mismatch.
     pub fn is_disputed(&self) -> bool {
         self.places.is_disputed((self.id, self.replica))
     }

@@ -188,12 +188,12 @@ pub(crate) struct AppendResponse {
     pub(crate) higher: Option<Vote>,
     #[prost(enumeration = "DiskSpace", tag = "4")]
     pub(crate) space: i32,
-    /// In the response to a heartbeat, the follower's longest recent stall. Earlier releases omit it.
+    /// In the response to a heartbeat, the follower's longest recent stall.
     #[prost(uint32, tag = "5")]
     pub(crate) stall_ms: u32,
 }
 
-/// The disk space of a follower's node. A release that omits the field counts as having room.
+/// The disk space of a follower's node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub(crate) enum DiskSpace {
@@ -290,7 +290,7 @@ pub(crate) struct SnapshotEnd {
     /// The XXH3 hash of all keys and values in order.
     #[prost(fixed64, tag = "3")]
     pub(crate) hash: u64,
-    /// From format level 13: the sender knows of a mismatch, which the receiver may have missed.
+    /// Whether the sender knows of a mismatch, which the receiver may have missed.
     #[prost(bool, tag = "4")]
     pub(crate) is_disputed: bool,
 }

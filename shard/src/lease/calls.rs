@@ -10,7 +10,6 @@ use caucus_api::shard::{
 use caucus_api::{Failure, LeaseStepKind, ReplyBody, limits};
 use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_planted as planted;
-use caucus_ring::FormatLevel;
 use caucus_state::txn::ReadWriteSet;
 use caucus_state::versions::{self, ReadAt};
 use caucus_state::{ReplicaView, last_left, leases};
@@ -259,8 +258,7 @@ impl Lessor {
         if !Arc::ptr_eq(&scope, &published.view().scope) {
             return Err(Failure::Moved { epoch: 0 });
         }
-        let is_supported = self.txns.supports(FormatLevel::Release0_5);
-        let homes = is_supported.then(|| scope.owned.homes().to_packed().into());
+        let homes = Some(scope.owned.homes().to_packed().into());
         Ok(Leases { leases, homes })
     }
 
@@ -300,10 +298,9 @@ impl Lessor {
         loop {
             // The page limit does not bound the scan, because the scan skips the copies of a move.
             let (replica, request) = (self.replica.clone(), request.clone());
-            let marks_frozen = self.txns.supports(FormatLevel::Release0_6);
             let reading = self.replica.blocking(move |_| {
                 let view = replica.published.view();
-                Self::attached(&view, &request, marks_frozen).map(|page| (view, page))
+                Self::attached(&view, &request).map(|page| (view, page))
             });
             let (view, page) = reading.await??;
             // A promotion reads the keys, and must not wait for a batch that its own driver has staged.
@@ -323,11 +320,7 @@ impl Lessor {
         }
     }
 
-    fn attached(
-        view: &ReplicaView,
-        request: &AttachedTo,
-        marks_frozen: bool,
-    ) -> Result<Attached, Failure> {
+    fn attached(view: &ReplicaView, request: &AttachedTo) -> Result<Attached, Failure> {
         let limit = (request.limit as usize).clamp(1, limits::PAGE_KEYS_MAX);
         if view.locks.holds(caucus_state::COPY_LOCK) {
             return Err(following());
@@ -350,7 +343,7 @@ impl Lessor {
             Ok(attached.map(|stored| AttachedKey {
                 key: Bytes::copy_from_slice(key),
                 lease_grant: stored.record.lease_grant,
-                is_frozen: marks_frozen && frozen.any(|keys| keys.contains(vnode, key)),
+                is_frozen: frozen.any(|keys| keys.contains(vnode, key)),
             }))
         };
         let from = (request.id, &request.start[..]);

@@ -45,7 +45,7 @@ type BegunLease = (u64, Lease);
 #[derive(Clone, Copy)]
 pub(crate) enum EndCause {
     Expiry,
-    /// A client revokes a single lease. From format level 14, the request has an ID.
+    /// A client revokes a single lease. Only a 0.6.0 router that has no map yet omits the request ID.
     Revocation(Option<RequestId>),
 }
 
@@ -278,8 +278,7 @@ impl Lessor {
     }
 
     /// Logs END and returns its revision. The group rejects END while it stores a frozen key that the key's new owner has
-    /// deleted, and below format level 14 while it stores any copy of an attached key. With `awaits_copies`, the step is
-    /// repeated for up to [`STEP_WAIT`].
+    /// deleted. With `awaits_copies`, the step is repeated for up to [`STEP_WAIT`].
     async fn log_end(
         &self,
         term: u64,

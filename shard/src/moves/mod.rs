@@ -9,7 +9,7 @@
 //!    Content, complete ──────────────────────────────▶
 //!    Flip ──▶ catalog: the commit point
 //!    Take ───────────────────────────────────────────▶     serves the vnodes from a new revision
-//!    LetGo, End ──▶ catalog
+//!    Purge, End ──▶ catalog
 //! ```
 //!
 //! If Flip gets no response, the source requests a restart of the move under a new number. Exactly one of the flip and
@@ -31,7 +31,7 @@ use caucus_api::{CommandBody, Failure};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_raft::CopyRate;
-use caucus_ring::{ClusterMap, FormatLevel, GroupId, VnodeMove, VnodeSet};
+use caucus_ring::{ClusterMap, GroupId, VnodeMove, VnodeSet};
 use caucus_state::MoveStep;
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Mutex, watch};
@@ -67,7 +67,7 @@ pub(crate) struct Mover {
     /// The number of times this replica has started to send.
     pub(crate) begun: AtomicU64,
     /// The last term in which this replica, as leader, had applied all entries of earlier leaders and completed their
-    /// deletions. A failed cleanup or a new format level resets it.
+    /// deletions. A failed cleanup resets it.
     pub(crate) caught_up: AtomicU64,
     /// The last move whose copy this replica has started.
     pub(crate) last_copied: AtomicU64,
@@ -83,16 +83,11 @@ impl Mover {
     /// Runs for the lifetime of the replica, and is active while the replica leads.
     pub(crate) async fn run(mut self) {
         let mut leadership = self.replica.group.watch_leadership();
-        let mut level = 0_u32;
         loop {
             let leads = leadership.borrow_and_update().here;
             let map = self.maps.borrow_and_update().clone().filter(|_| leads);
             let done = match &map {
                 Some(map) => {
-                    if level != map.pending().level {
-                        level = map.pending().level;
-                        self.caught_up.store(0, Ordering::Relaxed);
-                    }
                     let followed = self.follow_rules(map).await;
                     self.look(map).await.and(followed)
                 }
@@ -144,8 +139,7 @@ impl Mover {
             }
         }
         let mut copies = Vec::from_iter(here.arriving.iter().copied().filter(is_unknown));
-        // An earlier release would cache each key as deleted, although newer routing rules may store it in another vnode.
-        if resumes && map.pending().supports(FormatLevel::Release0_5) {
+        if resumes {
             // The first entry of a deletion removes the arrival, and no map lists an aborted move.
             copies.extend_from_slice(&here.dropped);
         }
@@ -206,14 +200,10 @@ impl Mover {
     /// which the throttle no longer sees if another node now leads them.
     async fn purge(&self, term: u64, number: u64, was_busy: bool) -> Result<(), Failure> {
         let throttle = &self.replica.throttle;
-        let supports_limit = self.txns.supports(FormatLevel::Release0_5);
         loop {
             let is_busy = was_busy || throttle.share(Urgency::Low).is_some();
-            let (step, begun) = (
-                purge_command(number, supports_limit, is_busy),
-                Instant::now(),
-            );
-            if self.advance(term, step).await? {
+            let begun = Instant::now();
+            if self.advance(term, purge_command(number, is_busy)).await? {
                 return Ok(());
             }
             let pause = throttle.pause_after(begun.elapsed(), Urgency::Low);

@@ -19,18 +19,15 @@ const BEHIND_AFTER: Duration = Duration::from_secs(1);
 const BUSY_PURGE_RECORDS: u32 = 250;
 
 /// Returns the entry that deletes the next moved records.
-pub(super) fn purge_command(number: u64, supports_limit: bool, is_busy: bool) -> CommandBody {
-    match supports_limit {
-        true => CommandBody::Purge(Purge {
-            r#move: number,
-            records_max: if is_busy {
-                BUSY_PURGE_RECORDS
-            } else {
-                u32::MAX
-            },
-        }),
-        false => CommandBody::LetGo(number),
-    }
+pub(super) fn purge_command(number: u64, is_busy: bool) -> CommandBody {
+    CommandBody::Purge(Purge {
+        r#move: number,
+        records_max: if is_busy {
+            BUSY_PURGE_RECORDS
+        } else {
+            u32::MAX
+        },
+    })
 }
 
 /// Paces a copy while the vnodes are served. Within a pass, each part is followed by the pause that the throttles of the
@@ -147,13 +144,12 @@ mod tests {
     }
 
     #[test]
-    fn purge_limit_requires_the_format_level() {
-        assert_eq!(purge_command(7, false, true), CommandBody::LetGo(7));
+    fn busy_node_limits_a_purge() {
         let purge = Purge {
             r#move: 7,
             records_max: BUSY_PURGE_RECORDS,
         };
-        assert_eq!(purge_command(7, true, true), CommandBody::Purge(purge));
+        assert_eq!(purge_command(7, true), CommandBody::Purge(purge));
     }
 
     #[tokio::test(start_paused = true)]

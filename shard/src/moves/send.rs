@@ -13,7 +13,7 @@ use caucus_api::shard::{Adopt, Content, Freeze, MoveCall, MoveStepped};
 use caucus_api::{CommandBody, Failure, ReplyBody, RequestBody};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
-use caucus_ring::{ClusterMap, FormatLevel, VnodeMove, VnodeRanges};
+use caucus_ring::{ClusterMap, VnodeMove, VnodeRanges};
 use caucus_state::MovingKeys;
 use caucus_state::departure::{CopyCheckpoint, Departure, unpacked_bytes};
 use caucus_sync::atomic::Ordering;
@@ -82,8 +82,8 @@ pub(super) struct Sender<'a> {
     /// The in-flight parts, which resolve to their result and latency.
     sent: JoinSet<(Result<MoveStepped, Failure>, Duration)>,
     leases: LeaseRegistrations<'a>,
-    /// The group's voters when this sender began, if its parts carry checkpoints and report omissions.
-    voters: Option<Vec<u64>>,
+    /// The group's voters when this sender began. Its checkpoints name them.
+    voters: Vec<u64>,
 }
 
 impl<'a> Sender<'a> {
@@ -105,7 +105,7 @@ impl<'a> Sender<'a> {
             is_busy: false,
             sent: JoinSet::new(),
             leases: LeaseRegistrations::new(&mover.txns, map, known),
-            voters: None,
+            voters: Vec::new(),
         }
     }
 
@@ -300,11 +300,11 @@ impl<'a> Sender<'a> {
     /// Starts the first pass, and returns whether it resumes the copy of an earlier sender.
     async fn begin_copy(&mut self) -> Result<(Departure, bool), Failure> {
         let replica = &self.mover.replica;
-        let is_supported = self.mover.txns.supports(FormatLevel::Release0_6);
-        let members = replica.group.members().filter(|_| is_supported);
-        self.voters = members.map(|it| Vec::from_iter(it.voters));
+        let members = replica.group.members();
+        let members = members.ok_or(Failure::NotLeader { leader: None })?;
+        self.voters = Vec::from_iter(members.voters);
         let (number, groups) = (self.number, (replica.group.id(), self.known.to.0));
-        let mut may_resume = self.voters.is_some();
+        let mut may_resume = true;
         loop {
             let kept = self.adopt(std::mem::take(&mut may_resume)).await?;
             *replica.move_progress() = CopyReport {
@@ -321,7 +321,7 @@ impl<'a> Sender<'a> {
                 return Ok((copy, false));
             }
             if let Ok(checkpoint) = CopyCheckpoint::decode(kept)
-                && Some(&checkpoint.voters) == self.voters.as_ref()
+                && checkpoint.voters == self.voters
                 && copy.resume(checkpoint).map_err(engine_failure)?
             {
                 tracing::info!(number, "resuming the copy of a vnode move");
@@ -481,9 +481,7 @@ impl<'a> Sender<'a> {
                 return Ok((copy, bytes));
             };
             bytes += unpacked_bytes(&content);
-            if let Some(voters) = self.voters.clone() {
-                content.checkpoint = copy.checkpoint(voters).encode_to_vec().into();
-            }
+            content.checkpoint = copy.checkpoint(self.voters.clone()).encode_to_vec().into();
             self.send(content).await?;
         }
     }
@@ -510,7 +508,6 @@ impl<'a> Sender<'a> {
             sender: self.name,
             number: self.part,
             urgent: self.pace.is_none(),
-            omitted_through: content.omitted_through.filter(|_| self.voters.is_some()),
             ..content
         };
         caucus_sync::invariant!(

@@ -9,7 +9,7 @@ use caucus_api::placement::{
 use caucus_engine::keys;
 use caucus_engine::{Space, SpaceState};
 use caucus_raft::TRANSFER_TIMEOUT;
-use caucus_ring::{FormatLevel, GroupId, PendingChanges, Vnode};
+use caucus_ring::{GroupId, PendingChanges, Vnode};
 use caucus_state::Scope;
 use caucus_state::load::SAMPLE;
 use futures::future::join_all;
@@ -66,7 +66,7 @@ impl Shard {
             .map_or(0, |it| it.replica.published.view().names.count)
     }
 
-    /// Returns the explicit limit on idempotency records, from format level 14.
+    /// Returns the explicit limit on idempotency records.
     pub fn idempotency_limit(&self) -> Option<IdempotencyLimit> {
         let keys_max = self.options().idempotency_keys_max? as u64;
         let threshold = (keys_max * IdempotencyLimit::NEARLY_FULL_PERCENT).div_ceil(100);
@@ -78,12 +78,11 @@ impl Shard {
                 && replica.group.leadership().here
                 && (names.count - names.copies) as u64 >= threshold
         });
-        self.supports(FormatLevel::Release0_6)
-            .then(|| IdempotencyLimit {
-                keys_max,
-                window_seconds: self.options().idempotency_window.as_secs(),
-                nearly_full_groups: nearly_full.map(|it| it.group.id()).collect(),
-            })
+        Some(IdempotencyLimit {
+            keys_max,
+            window_seconds: self.options().idempotency_window.as_secs(),
+            nearly_full_groups: nearly_full.map(|it| it.group.id()).collect(),
+        })
     }
 
     /// Returns the costliest lock conflicts since the last call.
@@ -95,11 +94,8 @@ impl Shard {
         all
     }
 
-    /// Returns the progress of the running copies that this node sends, from format level 14.
+    /// Returns the progress of the running copies that this node sends.
     pub fn copies(&self, pending: &PendingChanges) -> Vec<CopyReport> {
-        if !pending.supports(FormatLevel::Release0_6) {
-            return Vec::new();
-        }
         let replicas = self.replicas();
         let local = |group: GroupId| replicas.get(&group.0).map(|it| it.replica.clone());
         let mut copies = Vec::new();
@@ -139,8 +135,7 @@ impl Shard {
     /// Returns the request rates and vnode sizes of the groups that this node leads. `passed` is the time since the
     /// last call.
     pub async fn load(&self, passed: Duration) -> Load {
-        let (mut load, can_split) = (Load::default(), self.supports(FormatLevel::Splits));
-        let has_ratios = self.supports(FormatLevel::Release0_6);
+        let mut load = Load::default();
         let (mut samplers, mut measurements) = (Vec::new(), Vec::new());
         for handle in self.replicas().values() {
             let (replica, published) = (&handle.replica, &handle.replica.published);
@@ -170,18 +165,14 @@ impl Shard {
             let is_owned =
                 |known: &VnodeLoad| scope.owned.vnodes().contains(Vnode(known.vnode as u16));
             let vnodes: Vec<VnodeLoad> = vnodes.filter(is_owned).collect();
-            if can_split {
-                load.samples.extend(samples::of_group(
-                    &handle.size_samples,
-                    &scope,
-                    &vnodes,
-                    (requests, passed),
-                ));
-            }
-            if has_ratios {
-                measurements.extend(samples::refresh_ratios(&handle.size_samples, &vnodes));
-                samplers.push(handle.size_samples.clone());
-            }
+            load.samples.extend(samples::of_group(
+                &handle.size_samples,
+                &scope,
+                &vnodes,
+                (requests, passed),
+            ));
+            measurements.extend(samples::refresh_ratios(&handle.size_samples, &vnodes));
+            samplers.push(handle.size_samples.clone());
             load.vnodes.extend(vnodes);
             let Some(routing) = &scope.routing else {
                 continue;

@@ -66,14 +66,13 @@ pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Validate
             planted::at(planted::TXN_PARTICIPANT_COMMITTING);
             (WriteKeys::Nothing, Some(Step::continuing(&write)))
         }
-        Some(
-            WriteAction::Abort(_)
-            | WriteAction::Forget(_)
-            | WriteAction::Decide(_)
-            | WriteAction::Take(_),
-        ) => (WriteKeys::Nothing, Some(Step::continuing(&write))),
-        // Only the coordinator's leader creates Settle.
-        Some(WriteAction::Settle(_)) | None => return Err(invalid("unknown write action")),
+        Some(WriteAction::Abort(_) | WriteAction::Forget(_) | WriteAction::Take(_)) => {
+            (WriteKeys::Nothing, Some(Step::continuing(&write)))
+        }
+        // Only the coordinator's leader creates Settle, and only the logs of earlier releases hold Decide.
+        Some(WriteAction::Settle(_) | WriteAction::Decide(_)) | None => {
+            return Err(invalid("unknown write action"));
+        }
     };
     let is_named = write.fingerprint != 0 && matches!(step, None | Some(Step::Drive));
     Ok(ValidatedWrite {

@@ -128,13 +128,6 @@ impl Shard {
         self.inner.tasks.wait().await;
     }
 
-    /// Whether the latest map has at least this format level.
-    pub(super) fn supports(&self, level: caucus_ring::FormatLevel) -> bool {
-        let map = self.inner.parts.maps.borrow();
-        map.as_ref()
-            .is_some_and(|map| map.pending().supports(level))
-    }
-
     /// The replicas of this node, by group.
     pub(super) fn replicas(&self) -> Arc<HashMap<u32, Arc<ReplicaHandle>>> {
         self.inner.replicas.load_full()

@@ -16,7 +16,6 @@ use crate::failure::engine_failure;
 pub(super) fn evaluate(
     request: &Evaluate,
     budget: Option<Budget>,
-    rules_version: u64,
     replica: &ReplicaView,
     scanned: &mut u64,
 ) -> Option<Result<(ReplyBody, u64), Failure>> {
@@ -26,7 +25,7 @@ pub(super) fn evaluate(
         Some(metered) => metered,
         None => snapshot.as_ref(),
     };
-    let response = evaluate_on(reader, request, rules_version, replica, scanned);
+    let response = evaluate_on(reader, request, replica, scanned);
     match metered.and_then(MeteredReader::interruption) {
         None => Some(response.map(|body| (body, 0))),
         Some(interrupted) => scan_failure(interrupted).map(Err),
@@ -36,12 +35,14 @@ pub(super) fn evaluate(
 fn evaluate_on(
     reader: &dyn Reader,
     request: &Evaluate,
-    rules_version: u64,
     replica: &ReplicaView,
     scanned: &mut u64,
 ) -> Result<ReplyBody, Failure> {
     let scope = &replica.scope;
-    let rules_version = request.rules_version.unwrap_or(rules_version);
+    let Some(rules_version) = request.rules_version else {
+        let reason = "the request has no version of the routing rules";
+        return Err(Failure::Invalid(reason.to_owned()));
+    };
     let vnodes = scope.vnodes(&request.vnodes, rules_version)?;
     let tree = request.txn.as_ref();
     let tree = tree.ok_or_else(|| Failure::Invalid("the request has no transaction".to_owned()))?;
@@ -56,6 +57,7 @@ fn evaluate_on(
         records: None,
         needs_response: true,
         charges_unused_values: false,
+        charges_metadata: true,
         unix_ms: None,
         clears_content_type: false,
         leases: None,

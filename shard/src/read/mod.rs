@@ -314,7 +314,7 @@ impl Reads {
             ReadRequest::Evaluate(evaluate, set) => {
                 // A no-op check has a small limit of its own.
                 let budget = (set.has_ranges() && !evaluate.guess).then(|| job.budget());
-                evaluation::evaluate(evaluate, budget, rules_version, view, scanned)?
+                evaluation::evaluate(evaluate, budget, view, scanned)?
             }
             ReadRequest::Replay(request) => replay(request, rules_version, view, scanned),
         };
@@ -415,8 +415,7 @@ impl Reads {
             None if is_driven && !planted::is(planted::DRIVER_NOT_ASKED) => TxnStatus::default(),
             // The lost entry may be this attempt's Settle, which the next leader can commit.
             None if self.replica.inflight.has_lost_since(term) => TxnStatus::default(),
-            // Either the coordinator prepared first and has since removed the record, or the driver finished without
-            // deciding.
+            // The driver has finished without deciding, or the record has been removed.
             None => self.forgotten_commit(check.attempt).unwrap_or(TxnStatus {
                 aborted: true,
                 ..TxnStatus::default()

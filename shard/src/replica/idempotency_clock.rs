@@ -9,11 +9,15 @@
 //! leader's log holds everything from earlier terms that can ever commit. By induction, the distance between two
 //! timestamps is at most the real time between them. A leader that has not applied its whole log anchors too low. It
 //! then expires keys later, and the state machine raises the timestamps of its keys to the stored time.
+//!
+//! The time of an earlier release returns to 0 whenever its group has no records, so an unapplied entry may have lowered it.
+//! A leader therefore never anchors at such a time, but at the origin of the indexed time. The state machine raises the time
+//! of the first entry, and the leader continues from there.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_state::idempotency::{indexed_time, is_indexed};
+use caucus_state::idempotency::{INDEXED_FROM_MS, is_indexed};
 
 /// A monotonic clock that returns the time since an arbitrary origin.
 pub type MonotonicClock = Arc<dyn Fn() -> Duration + Send + Sync>;
@@ -44,9 +48,11 @@ impl IdempotencyClock {
     /// Returns, for an entry of this term, the timestamp of its idempotency keys and the time before which keys expire.
     /// `stored` is the time in the group's state.
     pub(crate) fn now(&mut self, term: u64, stored: u64) -> (u64, u64) {
-        if is_indexed(stored) {
-            self.base = indexed_time(self.base);
-        }
+        let stored = if is_indexed(stored) {
+            stored
+        } else {
+            INDEXED_FROM_MS
+        };
         let clock = (self.clock)();
         let passed = clock.saturating_sub(self.origin).as_millis() as u64;
         let mut time = self.base.saturating_add(passed);
@@ -66,6 +72,7 @@ mod tests {
     use super::*;
 
     const WINDOW: Duration = Duration::from_secs(60);
+    const ORIGIN: u64 = INDEXED_FROM_MS;
 
     /// Returns a leader's idempotency clock and its underlying clock in microseconds.
     fn time() -> (IdempotencyClock, Arc<AtomicU64>) {
@@ -78,43 +85,46 @@ mod tests {
     #[test]
     fn group_time_advances_with_the_monotonic_clock() {
         let (mut time, clock) = time();
-        assert_eq!(time.now(1, 0), (0, 0));
+        assert_eq!(time.now(1, ORIGIN), (ORIGIN, ORIGIN - 60_000));
         for _ in 0..10_000 {
             clock.fetch_add(100, Ordering::Relaxed);
-            time.now(1, 0);
+            time.now(1, ORIGIN);
         }
-        assert_eq!(time.now(1, 0), (1000, 0));
+        assert_eq!(time.now(1, ORIGIN), (ORIGIN + 1000, ORIGIN - 59_000));
         clock.fetch_add(60_000_000, Ordering::Relaxed);
-        assert_eq!(time.now(1, 900), (61_000, 1000));
+        assert_eq!(time.now(1, ORIGIN + 900), (ORIGIN + 61_000, ORIGIN + 1000));
     }
 
     #[test]
     fn new_leader_continues_from_the_stored_time() {
         let (mut time, clock) = time();
-        assert_eq!(time.now(3, 500_000), (500_000, 440_000));
+        let stored = ORIGIN + 500_000;
+        assert_eq!(time.now(3, stored), (stored, stored - 60_000));
         clock.fetch_add(1_000_000, Ordering::Relaxed);
-        assert_eq!(time.now(3, 500_000).0, 501_000);
+        assert_eq!(time.now(3, stored).0, stored + 1000);
         // The replica leads again. The time that passed on its clock between the terms does not count.
         clock.fetch_add(9_000_000_000, Ordering::Relaxed);
-        assert_eq!(time.now(5, 500_500), (500_500, 440_500));
+        assert_eq!(time.now(5, stored + 500), (stored + 500, stored - 59_500));
     }
 
     #[test]
-    fn the_change_to_level_14_loses_no_time() {
+    fn leader_does_not_anchor_at_the_time_of_an_earlier_release() {
         let (mut time, clock) = time();
-        assert_eq!(time.now(1, 500).0, 500);
+        assert_eq!(time.now(1, 500_000), (ORIGIN, ORIGIN - 60_000));
         clock.fetch_add(2_000, Ordering::Relaxed);
-        assert_eq!(time.now(1, indexed_time(500)).0, indexed_time(502));
+        // The rest of the log has lowered the time, and the leader's first entry then converts it.
+        assert_eq!(time.now(1, 700).0, ORIGIN + 2);
+        assert_eq!(time.now(1, ORIGIN + 700).0, ORIGIN + 700);
     }
 
     #[test]
     fn lagging_clock_jumps_forward_and_never_back() {
         let (mut time, clock) = time();
-        assert_eq!(time.now(1, 0).0, 0);
+        assert_eq!(time.now(1, ORIGIN).0, ORIGIN);
         clock.fetch_add(2_000, Ordering::Relaxed);
-        assert_eq!(time.now(1, 300).0, 300);
+        assert_eq!(time.now(1, ORIGIN + 300).0, ORIGIN + 300);
         clock.fetch_add(2_000, Ordering::Relaxed);
-        assert_eq!(time.now(1, 300).0, 302);
-        assert_eq!(time.now(1, 0).0, 302);
+        assert_eq!(time.now(1, ORIGIN + 300).0, ORIGIN + 302);
+        assert_eq!(time.now(1, ORIGIN).0, ORIGIN + 302);
     }
 }

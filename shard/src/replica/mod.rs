@@ -15,7 +15,6 @@ use caucus_engine::{Engine, SpaceState};
 use caucus_raft::{Group, Leadership, Reply, run_blocking};
 use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_state::changes::removed_through;
-use caucus_state::idempotency::indexed_time;
 use caucus_state::{PublishedState, ReplicaView};
 use caucus_sync::{Mutex, watch};
 use prost::Message;
@@ -105,20 +104,12 @@ impl LocalReplica {
 
     /// Returns, for an entry of this term, the timestamp of its idempotency keys and the time before which keys expire.
     pub(crate) fn idempotency_time(&self, term: u64) -> (u64, u64) {
-        let mut stored = self.published.view().names.time;
-        if self.indexes_requests() {
-            stored = indexed_time(stored);
-        }
+        let stored = self.published.view().names.time;
         let mut time = self
             .idempotency_clock
             .lock()
             .expect("the mutex is not poisoned");
         time.now(term, stored)
-    }
-
-    /// Whether the cluster has the format level at which idempotency records take no memory.
-    pub(crate) fn indexes_requests(&self) -> bool {
-        self.supports(FormatLevel::Release0_6)
     }
 
     /// Returns the version of a view's routing rules and the revision of their last change, if the map has that version.
@@ -144,11 +135,11 @@ impl LocalReplica {
         Ok(is_routable && removed.map_err(engine_failure)? <= revision)
     }
 
-    /// Whether the cluster has reached a format level.
-    pub(crate) fn supports(&self, level: FormatLevel) -> bool {
+    /// Returns the format level whose rules apply to a new batch.
+    pub(crate) fn batch_level(&self) -> u32 {
         let map = self.maps.borrow();
-        map.as_ref()
-            .is_some_and(|map| map.pending().supports(level))
+        let map = map.as_ref().expect("only a map starts a replica");
+        map.pending().level.min(FormatLevel::LATEST.number())
     }
 }
 

@@ -142,7 +142,7 @@ mod tests {
     fn longest_waiting_of_conflicting_prepares_goes_first() {
         let batch = [
             (JOIN, "a", true, 3),
-            (Some(Step::Drive), "a", false, 2),
+            (JOIN, "a", false, 2),
             (JOIN, "b", true, 4),
             (JOIN, "a", true, 1),
         ];

@@ -38,7 +38,6 @@ use caucus_api::{CommandBody, Failure, znode};
 use caucus_engine::SpaceState;
 use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_peer::Batching;
-use caucus_ring::FormatLevel;
 use caucus_state::packing::pack_batch;
 use caucus_state::txn::ReadWriteSet;
 use caucus_state::{NO_REVISION, WriteKeys};
@@ -244,9 +243,7 @@ impl Sequencer {
     async fn sequence(&mut self, term: u64, mut jobs: Vec<WriteJob>, slot: Slot) {
         let now = Instant::now();
         jobs.iter_mut().for_each(|job| job.caller.taken(now));
-        if !jobs.iter().any(WriteJob::needs_revision)
-            && self.txns.supports(FormatLevel::UnnumberedSteps)
-        {
+        if !jobs.iter().any(WriteJob::needs_revision) {
             return self.propose_unnumbered(term, jobs, Some(slot)).await;
         }
         let granted = match self.use_early_grant(term, &mut jobs) {
@@ -278,7 +275,7 @@ impl Sequencer {
 
     /// Proposes the steps that need no revision ahead of their batch, if the oracle is slow.
     async fn bypass_slow_oracle(&mut self, term: u64, jobs: &mut Vec<WriteJob>) {
-        if self.oracle_latency < SLOW_ORACLE || !self.txns.supports(FormatLevel::UnnumberedSteps) {
+        if self.oracle_latency < SLOW_ORACLE {
             return;
         }
         let steps = batch_order::take_unnumbered(jobs);
@@ -305,13 +302,9 @@ impl Sequencer {
             SpaceState::Ok => 0,
             SpaceState::Low | SpaceState::Full => replace_max_at_low_space(jobs),
         };
-        let level = self.txns.batch_level();
         Batch {
-            level,
-            unix_ms: match level {
-                0 => 0,
-                _ => self.options.unix_ms.map_or(0, |now| now()),
-            },
+            level: self.replica.batch_level(),
+            unix_ms: self.options.unix_ms.map_or(0, |now| now()),
             replace_max,
             first_revision,
             writes: jobs.iter().map(|job| job.encoded.clone()).collect(),
@@ -438,9 +431,7 @@ impl Sequencer {
                 return None;
             }
             // Reads wait for the locks that these steps release, so the steps must not wait for the oracle to return.
-            if jobs.iter().any(WriteJob::is_cleanup)
-                && self.txns.supports(FormatLevel::UnnumberedSteps)
-            {
+            if jobs.iter().any(WriteJob::is_cleanup) {
                 let steps = jobs.extract_if(.., |job| job.is_cleanup()).collect();
                 self.propose_unnumbered(term, steps, None).await;
             }

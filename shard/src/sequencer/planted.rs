@@ -26,8 +26,7 @@ impl Sequencer {
         term: u64,
         jobs: Vec<WriteJob>,
     ) -> Vec<WriteJob> {
-        let is_step = |job: &WriteJob| !matches!(job.step, Some(Step::Drive) | None);
-        if jobs.iter().any(is_step) {
+        if jobs.iter().any(|job| job.step.is_some()) {
             return jobs;
         }
         tokio::time::sleep(LATE_GRANT).await;

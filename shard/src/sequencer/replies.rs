@@ -124,17 +124,10 @@ fn answer(
                 job.caller
                     .answer_at(applied.position(revision), ReplyBody::Txn(done), revision);
             }
-            WriteVerdict::Prepared {
-                attempt,
-                priority,
-                part,
-            } => match job.step {
-                Some(Step::Drive) => txns.drive(job, attempt, priority, part),
-                Some(_) | None => {
-                    planted::at(planted::TXN_PARTICIPANT_PREPARED);
-                    job.caller.answer(ReplyBody::Prepared(part), 0)
-                }
-            },
+            WriteVerdict::Prepared { part, .. } => {
+                planted::at(planted::TXN_PARTICIPANT_PREPARED);
+                job.caller.answer(ReplyBody::Prepared(part), 0);
+            }
             WriteVerdict::Committed {
                 revision,
                 path,

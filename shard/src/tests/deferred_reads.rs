@@ -8,16 +8,16 @@ use caucus_api::shard::range_read::{Order, Target};
 use caucus_api::shard::{Compact, RangeRead, Remove, Request, Span, Txn, Write};
 use caucus_api::txn::below;
 use caucus_api::{Failure, RequestBody, TxnOp, WriteAction};
-use caucus_ring::{FormatLevel, GroupId, Vnode, VnodeMove, VnodeSet};
+use caucus_ring::{GroupId, Vnode, VnodeMove, VnodeSet};
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use prost::Message;
 
-use super::support::{TestShardCluster, failure, outcome, until, without_oracle_timeout};
+use super::support::{TestShardCluster, failure, outcome, until};
 use super::transactions::{done, operation, place, text, values, version_is};
 
 /// Starts a cluster in which group 2 holds the oldest key of the prefix.
-async fn start(level: FormatLevel) -> TestShardCluster {
-    let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
+async fn start() -> TestShardCluster {
+    let cluster = TestShardCluster::one().await;
     let put = cluster.put_of(2, &cluster.key(2, 0), "holder");
     outcome(cluster.send(cluster.leader(2).await, put).reply().await);
     cluster
@@ -80,25 +80,23 @@ async fn writes_to_reader(cluster: &TestShardCluster, txn: Txn, fingerprint: u64
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_receives_no_write_from_level_14() {
-    for (level, expected) in [(FormatLevel::Release0_5, 2), (FormatLevel::Release0_6, 0)] {
-        let cluster = start(level).await;
-        let txn = mutex(&cluster, 0, oldest_key(&cluster));
-        assert_eq!(writes_to_reader(&cluster, txn, 0).await, expected);
-        // The recipes send idempotency keys, and read aside.
-        let aside = RangeRead {
-            aside: true,
-            ..oldest_key(&cluster)
-        };
-        let txn = mutex(&cluster, 1, aside);
-        assert_eq!(writes_to_reader(&cluster, txn, 7).await, expected);
-        cluster.end().await;
-    }
+async fn a_reader_receives_no_write() {
+    let cluster = start().await;
+    let txn = mutex(&cluster, 0, oldest_key(&cluster));
+    assert_eq!(writes_to_reader(&cluster, txn, 0).await, 0);
+    // The recipes send idempotency keys, and read aside.
+    let aside = RangeRead {
+        aside: true,
+        ..oldest_key(&cluster)
+    };
+    let txn = mutex(&cluster, 1, aside);
+    assert_eq!(writes_to_reader(&cluster, txn, 7).await, 0);
+    cluster.end().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn other_accesses_keep_their_prepare() {
-    let cluster = start(FormatLevel::Release0_6).await;
+    let cluster = start().await;
     let small = oldest_key(&cluster);
     let mut compared = mutex(&cluster, 0, small.clone());
     compared.compares.push(version_is(&cluster.key(2, 0), 1));
@@ -133,7 +131,7 @@ async fn other_accesses_keep_their_prepare() {
 
 #[tokio::test(start_paused = true)]
 async fn an_unavailable_reader_prevents_the_commit() {
-    let cluster = start(FormatLevel::Release0_6).await;
+    let cluster = start().await;
     cluster.reach.gate(|group, _| group != 2);
     let request = Request {
         deadline_ms: 2_000,
@@ -151,7 +149,7 @@ async fn an_unavailable_reader_prevents_the_commit() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_read_never_yields_a_partial_result() {
-    let cluster = start(FormatLevel::Release0_6).await;
+    let cluster = start().await;
     let is_read = |body: &RequestBody| matches!(body, RequestBody::Evaluate(it) if it.answers);
     cluster.reach.gate(move |_, body| !is_read(body));
     let request = Request {
@@ -226,7 +224,7 @@ async fn move_to_coordinator(cluster: &TestShardCluster, key: &Bytes, request: R
 
 #[tokio::test]
 async fn a_move_between_the_commit_and_the_read_hides_no_key() {
-    let cluster = start(FormatLevel::Release0_6).await;
+    let cluster = start().await;
     let is_read = |body: &RequestBody| matches!(body, RequestBody::Evaluate(it) if it.answers);
     let request = lock_request(&cluster);
     let reads = Arc::new(AtomicU64::new(0));

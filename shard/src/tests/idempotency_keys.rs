@@ -10,7 +10,6 @@ use caucus_api::shard::{
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{Failure, IngestStep, ReplyBody, RequestBody, WriteAction};
 use caucus_engine::SpaceState;
-use caucus_ring::FormatLevel;
 use prost::Message;
 
 use super::support::{TestShardCluster, failure, outcome, until, value, without_oracle_timeout};
@@ -20,16 +19,16 @@ const WINDOW: Duration = Duration::from_secs(60);
 const NAMES_MAX: usize = 3;
 
 async fn cluster() -> TestShardCluster {
-    cluster_at(FormatLevel::LATEST, WINDOW).await
+    cluster_with(WINDOW).await
 }
 
-async fn cluster_at(level: FormatLevel, window: Duration) -> TestShardCluster {
+async fn cluster_with(window: Duration) -> TestShardCluster {
     let options = Options {
         idempotency_window: window,
         idempotency_keys_max: Some(NAMES_MAX),
         ..without_oracle_timeout()
     };
-    TestShardCluster::start_at(level.number(), 1, options).await
+    TestShardCluster::start(1, options).await
 }
 
 /// Builds a put with an idempotency key, from an unknown router session.
@@ -120,42 +119,38 @@ async fn full_table_accepts_a_key_once_its_oldest_has_expired() {
 
 #[tokio::test]
 async fn full_table_admits_retries_and_releases() {
-    for level in [FormatLevel::Release0_5, FormatLevel::Release0_6] {
-        let cluster = cluster_at(level, WINDOW).await;
-        let key = cluster.key(1, 0);
-        let put = |name| cluster.call(named(&cluster, &key, "v", (name, 9)));
-        let first = outcome(put(0).await);
-        for name in 1..NAMES_MAX as u64 {
-            outcome(put(name).await);
-        }
-        assert!(matches!(failure(put(99).await), Failure::Busy(_)));
-        assert_eq!(outcome(put(0).await), first);
-        let release = TxnBuilder::new()
-            .if_created(&key, first.revision)
-            .remove(&key)
-            .build();
-        let release = Write {
-            fingerprint: 9,
-            ..cluster.write(&key, WriteAction::Txn(release))
-        };
-        cluster
-            .call(cluster.request(RequestBody::Write(release.encode_to_vec().into())))
-            .await;
-        assert_eq!(value(cluster.call(cluster.get(&key)).await), None);
-
-        let limit = || cluster.nodes[&1].shard.idempotency_limit();
-        assert_eq!(limit().is_some(), level == FormatLevel::Release0_6);
-        cluster.publish_level(FormatLevel::Release0_6.number());
-        assert_eq!(limit().unwrap().nearly_full_groups, [1]);
-        assert_eq!(outcome(put(0).await), first);
-        cluster.end().await;
+    let cluster = cluster().await;
+    let key = cluster.key(1, 0);
+    let put = |name| cluster.call(named(&cluster, &key, "v", (name, 9)));
+    let first = outcome(put(0).await);
+    for name in 1..NAMES_MAX as u64 {
+        outcome(put(name).await);
     }
+    assert!(matches!(failure(put(99).await), Failure::Busy(_)));
+    assert_eq!(outcome(put(0).await), first);
+    let release = TxnBuilder::new()
+        .if_created(&key, first.revision)
+        .remove(&key)
+        .build();
+    let release = Write {
+        fingerprint: 9,
+        ..cluster.write(&key, WriteAction::Txn(release))
+    };
+    cluster
+        .call(cluster.request(RequestBody::Write(release.encode_to_vec().into())))
+        .await;
+    assert_eq!(value(cluster.call(cluster.get(&key)).await), None);
+
+    let limit = cluster.nodes[&1].shard.idempotency_limit();
+    assert_eq!(limit.unwrap().nearly_full_groups, [1]);
+    assert_eq!(outcome(put(0).await), first);
+    cluster.end().await;
 }
 
 #[tokio::test]
 async fn an_idle_group_expires_its_records_across_a_restart_and_on_a_full_disk() {
     let window = Duration::from_millis(400);
-    let mut cluster = cluster_at(FormatLevel::LATEST, window).await;
+    let mut cluster = cluster_with(window).await;
     let key = cluster.key(1, 0);
     let first = outcome(cluster.call(named(&cluster, &key, "v", (1, 9))).await);
     cluster.pass(window);
@@ -219,7 +214,7 @@ async fn a_successor_recognizes_the_retries_of_its_primary() {
 
 #[tokio::test]
 async fn a_standby_stores_a_repeated_record_once_and_keeps_its_disk_reserve() {
-    let standby = cluster_at(FormatLevel::LATEST, WINDOW).await;
+    let standby = cluster().await;
     let record = MovedRequest {
         session: 1,
         fingerprint: 5,

@@ -12,7 +12,7 @@ use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, Share
 use prost::Message;
 use tokio::time::{Duration, sleep};
 
-use super::support::{TestShardCluster, until, without_oracle_timeout};
+use super::support::{TestShardCluster, until};
 
 #[derive(Default)]
 struct ExpiryFailures(Arc<AtomicU64>);
@@ -95,7 +95,7 @@ async fn a_lease_that_a_revocation_ends_first_is_no_failure() {
 async fn an_unreachable_group_is_a_failure_but_a_move_is_not() {
     let failures = ExpiryFailures::default();
     let _recording = metrics::set_default_local_recorder(&failures);
-    let cluster = TestShardCluster::start_at(14, 1, without_oracle_timeout()).await;
+    let cluster = TestShardCluster::one().await;
     let (map, key) = (cluster.map(), cluster.key(1, 0));
     let id = u64::from(map.ring().vnodes()) + u64::from(map.vnode(&key).0);
     cluster.grant_in_two_groups(id).await;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::oracle::OracleMode;
 use super::other_groups::OPERATIONS_MAX;
-use super::support::{TestShardCluster, failure, outcome, until, within, without_oracle_timeout};
+use super::support::{TestShardCluster, failure, outcome, until, within};
 use super::transactions::done;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -84,7 +84,7 @@ async fn an_unregistered_open_record_is_closed_after_its_lease_ends() {
 
 #[tokio::test(start_paused = true)]
 async fn a_revocation_waits_for_the_deletion_of_a_copied_key() {
-    let cluster = TestShardCluster::start_at(13, 1, without_oracle_timeout()).await;
+    let cluster = TestShardCluster::one().await;
     let (lease, key) = (cluster.lease_id(1, 0), cluster.key(1, 0));
     let open = lease_step(LeaseStepKind::Open, lease);
     let register = LeaseStep {

@@ -8,7 +8,6 @@ use caucus_api::shard::{
 };
 use caucus_api::txn::{TxnBuilder, only};
 use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, WriteAction};
-use caucus_ring::FormatLevel;
 use prost::Message;
 
 use super::oracle::OracleMode;
@@ -394,26 +393,20 @@ async fn idle_participant_reads_at_a_revision_of_another_group() {
     cluster.end().await;
 }
 
-/// Below format level 11, every write in the log takes a revision, even a rejected one.
+/// Every decision in the log takes a revision, even a rejected one.
 #[tokio::test]
 async fn waiters_for_one_key_do_not_all_reenter_the_log() {
     const WAITERS: u64 = 64;
     // Each transaction takes up to two attempt IDs from the doubling blocks, and a revision for each numbered step.
-    for (level, steps) in [(FormatLevel::Zxids, 4), (FormatLevel::UnnumberedSteps, 2)] {
-        let options = without_oracle_timeout();
-        let cluster = TestShardCluster::start_at(level.number(), 1, options).await;
-        let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
-        let txn = increments([&mine, &theirs]);
-        let send = |_| cluster.send(1, cluster.over_both(&mine, txn.clone()));
-        for pending in (0..WAITERS).map(send).collect::<Vec<_>>() {
-            assert!(done(pending.reply().await).problem.is_none());
-        }
-        assert_eq!(cluster.read_of(2, &theirs).await, text("64"));
-        let granted = cluster.oracle.last();
-        assert!(
-            granted <= (2 + steps) * WAITERS + 8,
-            "{granted} revisions at {level:?}"
-        );
-        cluster.end().await;
+    let cluster = TestShardCluster::one().await;
+    let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
+    let txn = increments([&mine, &theirs]);
+    let send = |_| cluster.send(1, cluster.over_both(&mine, txn.clone()));
+    for pending in (0..WAITERS).map(send).collect::<Vec<_>>() {
+        assert!(done(pending.reply().await).problem.is_none());
     }
+    assert_eq!(cluster.read_of(2, &theirs).await, text("64"));
+    let granted = cluster.oracle.last();
+    assert!(granted <= 4 * WAITERS + 8, "{granted} revisions");
+    cluster.end().await;
 }

@@ -17,6 +17,7 @@ mod lost_decision;
 mod moved_leases;
 mod moves;
 mod no_op;
+mod old_logs;
 mod oracle;
 mod oracle_outage;
 mod order;

@@ -1,6 +1,6 @@
 //! Tests of leases during a move, and of the retries of revocations.
 
-use caucus_api::ProblemKind::{LeaseNotFound, LeaseNotOpen};
+use caucus_api::ProblemKind::LeaseNotOpen;
 use caucus_api::shard::lease_call::Call;
 use caucus_api::shard::{
     AttachedTo, CheckedLease, Delete, LeaseCall, LeaseStep, NoOpMode, Put, Request, RequestId,
@@ -12,7 +12,7 @@ use caucus_ring::FormatLevel;
 use prost::Message;
 use tokio::time::{Duration, Instant, sleep, timeout};
 
-use super::support::{TestShardCluster, until, within, without_oracle_timeout};
+use super::support::{TestShardCluster, until, within};
 use crate::lease::EndCause;
 
 impl TestShardCluster {
@@ -85,25 +85,22 @@ impl TestShardCluster {
 
 #[tokio::test(start_paused = true)]
 async fn a_group_lists_no_copy_of_a_leased_key() {
-    for level in [FormatLevel::Release0_5, FormatLevel::Release0_6] {
-        let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
-        let id = cluster.lease_id(2, 0);
-        cluster.copy_leased_key(id).await;
-        for (group, expected) in [(1, 1), (2, 0)] {
-            let call = Call::Attached(AttachedTo {
-                id,
-                limit: 1,
-                ..AttachedTo::default()
-            });
-            let ReplyBody::Attached(page) =
-                cluster.call_lessor(group, call, NoOpMode::Execute).await
-            else {
-                panic!("unexpected response");
-            };
-            assert_eq!((page.keys.len(), page.more), (expected, false));
-        }
-        cluster.end().await;
+    let cluster = TestShardCluster::one().await;
+    let id = cluster.lease_id(2, 0);
+    cluster.copy_leased_key(id).await;
+    for (group, expected) in [(1, 1), (2, 0)] {
+        let call = Call::Attached(AttachedTo {
+            id,
+            limit: 1,
+            ..AttachedTo::default()
+        });
+        let ReplyBody::Attached(page) = cluster.call_lessor(group, call, NoOpMode::Execute).await
+        else {
+            panic!("unexpected response");
+        };
+        assert_eq!((page.keys.len(), page.more), (expected, false));
     }
+    cluster.end().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -141,11 +138,14 @@ async fn failed_registrations_close_the_gate_before_the_first_freeze() {
 
 #[tokio::test]
 async fn batches_name_the_format_level_of_the_cluster() {
-    for (level, expected) in [
-        (FormatLevel::Release0_5, LeaseNotFound),
-        (FormatLevel::Release0_6, LeaseNotOpen),
-    ] {
-        let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
+    for level in [FormatLevel::FLOOR, FormatLevel::LATEST] {
+        let cluster = TestShardCluster::one().await;
+        let mut content = cluster.map().content().clone();
+        content.pending.level = level.number();
+        cluster.publish_map(content);
+        let replica = cluster.nodes[&1].shard.reading(1).replica.clone();
+        assert_eq!(replica.batch_level(), level.number());
+        // The rules of earlier releases would report the lease as missing.
         let put = Put {
             lease: cluster.lease_id(2, 0),
             ..Put::default()
@@ -153,7 +153,7 @@ async fn batches_name_the_format_level_of_the_cluster() {
         let write = cluster.write(&cluster.key(1, 0), WriteAction::Put(put));
         let request = cluster.request(RequestBody::Write(write.encode_to_vec().into()));
         let done = super::transactions::done(cluster.call(request).await);
-        assert_eq!(done.problem.unwrap().kind(), expected);
+        assert_eq!(done.problem.unwrap().kind(), LeaseNotOpen);
         cluster.end().await;
     }
 }
@@ -216,8 +216,8 @@ async fn the_new_home_of_a_lease_recognizes_the_retry_of_its_revocation() {
 
 #[tokio::test(start_paused = true)]
 async fn a_revocation_fails_if_its_lease_has_moved_since_begin() {
-    for level in [FormatLevel::Release0_5, FormatLevel::Release0_6] {
-        let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
+    for has_id in [false, true] {
+        let cluster = TestShardCluster::one().await;
         let (map, key) = (cluster.map(), cluster.key(1, 0));
         let id = u64::from(map.ring().vnodes()) + u64::from(map.vnode(&key).0);
         cluster
@@ -234,7 +234,7 @@ async fn a_revocation_fails_if_its_lease_has_moved_since_begin() {
         let (source, lessor) = (shard.published(1), shard.lessor(1));
         let leases = [(id, source.leases().get(id).unwrap().grant)];
         let request = cluster.revocation(id).request;
-        let cause = EndCause::Revocation(request.filter(|_| level == FormatLevel::Release0_6));
+        let cause = EndCause::Revocation(request.filter(|_| has_id));
         let term = cluster.group(1, 1).leadership().term;
         let deadline = Instant::now() + Duration::from_secs(600);
         let mut revocation = Box::pin(lessor.end(term, &leases, cause, deadline));
@@ -276,27 +276,24 @@ async fn a_revocation_that_follows_another_begin_reports_a_missing_lease() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_marks_its_frozen_keys_from_format_level_14() {
-    for level in [FormatLevel::Release0_5, FormatLevel::Release0_6] {
-        let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
-        let (id, keys) = (cluster.lease_id(1, 0), [cluster.key(1, 0)]);
-        cluster.grant_with_keys(id, &keys).await;
-        let take = Some(move_call::Call::Take(1));
-        cluster
-            .reach
-            .gate(move |_, body| !matches!(body, RequestBody::Move(it) if it.call == take));
-        cluster.start_move(1, &keys[0]);
-        let source = cluster.nodes[&1].shard.published(1);
-        until("the freeze", || !source.view().moves.frozen.is_empty()).await;
-        let call = Call::Attached(AttachedTo {
-            id,
-            ..AttachedTo::default()
-        });
-        let ReplyBody::Attached(page) = cluster.call_lessor(1, call, NoOpMode::Execute).await
-        else {
-            panic!("unexpected response");
-        };
-        assert_eq!(page.keys[0].is_frozen, level == FormatLevel::Release0_6);
-        cluster.end().await;
-    }
+async fn a_group_marks_its_frozen_keys() {
+    let cluster = TestShardCluster::one().await;
+    let (id, keys) = (cluster.lease_id(1, 0), [cluster.key(1, 0)]);
+    cluster.grant_with_keys(id, &keys).await;
+    let take = Some(move_call::Call::Take(1));
+    cluster
+        .reach
+        .gate(move |_, body| !matches!(body, RequestBody::Move(it) if it.call == take));
+    cluster.start_move(1, &keys[0]);
+    let source = cluster.nodes[&1].shard.published(1);
+    until("the freeze", || !source.view().moves.frozen.is_empty()).await;
+    let call = Call::Attached(AttachedTo {
+        id,
+        ..AttachedTo::default()
+    });
+    let ReplyBody::Attached(page) = cluster.call_lessor(1, call, NoOpMode::Execute).await else {
+        panic!("unexpected response");
+    };
+    assert!(page.keys[0].is_frozen);
+    cluster.end().await;
 }

@@ -13,10 +13,7 @@ use caucus_state::{MoveStep, copy_checkpoint};
 use prost::Message;
 
 use super::lock_queue::assert_prepared;
-use super::support::{
-    ENDED_MOVE, RETRIED_MOVE, TestShardCluster, failure, outcome, until, within,
-    without_oracle_timeout,
-};
+use super::support::{ENDED_MOVE, RETRIED_MOVE, TestShardCluster, failure, outcome, until, within};
 use super::transactions::text;
 
 #[tokio::test]
@@ -178,26 +175,6 @@ async fn interrupt_deletion(cluster: &TestShardCluster) -> u64 {
 }
 
 #[tokio::test]
-async fn an_interrupted_deletion_resumes_only_at_format_level_13() {
-    let cluster = TestShardCluster::start_at(11, 1, without_oracle_timeout()).await;
-    let empty = cluster.nodes[&1].shard.published(1).view().applied.hash;
-    interrupt_deletion(&cluster).await;
-    let [source, target] = [1, 2].map(|group| cluster.nodes[&1].shard.published(group));
-    let vnode = |key: &Bytes| cluster.map().locate(key).0;
-    let other = (1..100)
-        .map(|number| cluster.key(1, number))
-        .find(|key| vnode(key) != vnode(&cluster.key(1, 0)));
-    cluster.publish_level(12);
-    // The leader cleans up before it starts a move.
-    cluster.start_move(ENDED_MOVE + 1, &other.unwrap());
-    until("the move", || target.view().taken > ENDED_MOVE).await;
-    assert_ne!(source.view().applied.hash, empty);
-    cluster.publish_level(13);
-    until("the deletion", || source.view().applied.hash == empty).await;
-    cluster.end().await;
-}
-
-#[tokio::test]
 async fn the_retry_of_a_failed_cleanup_resumes_deletions() {
     let cluster = TestShardCluster::one().await;
     let published = cluster.nodes[&1].shard.published(1);
@@ -268,8 +245,8 @@ async fn a_list_of_leases_does_not_cover_frozen_vnodes() {
 const COPIED_KEYS: usize = 600;
 
 /// Restarts the node after the first part of a copy. Returns the stored checkpoint and all delivered steps of the move.
-async fn interrupt_copy(level: u32) -> (Bytes, Vec<MoveRequest>) {
-    let mut cluster = TestShardCluster::start_at(level, 1, without_oracle_timeout()).await;
+async fn interrupt_copy() -> (Bytes, Vec<MoveRequest>) {
+    let mut cluster = TestShardCluster::one().await;
     let prefix = cluster.key(1, 0);
     let key = |number: usize| Bytes::from([&prefix[..], number.to_string().as_bytes()].concat());
     for number in 0..COPIED_KEYS {
@@ -314,40 +291,35 @@ async fn interrupt_copy(level: u32) -> (Bytes, Vec<MoveRequest>) {
 }
 
 #[tokio::test]
-async fn a_new_leader_resumes_a_copy_only_at_format_level_14() {
-    for (level, resumes) in [(13, false), (14, true)] {
-        let (stored, steps) = interrupt_copy(level).await;
-        assert_eq!(!stored.is_empty(), resumes);
-        let mut keys = Vec::new();
-        for step in steps {
-            match step {
-                MoveRequest::Adopt(adopt) => assert_eq!(adopt.resumes, resumes),
-                MoveRequest::Content(part) => {
-                    assert_eq!(!part.checkpoint.is_empty(), resumes && !part.urgent);
-                    keys.push(part.keys.len());
-                }
-                MoveRequest::Take(_) => {}
+async fn a_new_leader_resumes_a_copy() {
+    let (stored, steps) = interrupt_copy().await;
+    assert!(!stored.is_empty());
+    let mut keys = Vec::new();
+    for step in steps {
+        match step {
+            MoveRequest::Adopt(adopt) => assert!(adopt.resumes),
+            MoveRequest::Content(part) => {
+                assert_eq!(part.checkpoint.is_empty(), part.urgent);
+                keys.push(part.keys.len());
             }
+            MoveRequest::Take(_) => {}
         }
-        let repeated = if resumes { 1 } else { keys[0] };
-        assert_eq!(keys.iter().sum::<usize>(), COPIED_KEYS + repeated);
     }
+    // Only the key at the checkpoint is sent twice.
+    assert_eq!(keys.iter().sum::<usize>(), COPIED_KEYS + 1);
 }
 
 #[tokio::test]
-async fn the_source_reports_the_bytes_of_a_move_from_level_14() {
+async fn the_source_reports_the_bytes_of_a_move() {
     let cluster = TestShardCluster::one().await;
     let (shard, key) = (&cluster.nodes[&1].shard, cluster.key(1, 0));
     outcome(cluster.call(cluster.put(&key, "value")).await);
     cluster.start_move(2, &key);
     let target = shard.published(2);
     until("the move", || target.view().taken == 2).await;
-    let mut pending = cluster.map().pending().clone();
-    let copies = shard.copies(&pending);
+    let copies = shard.copies(cluster.map().pending());
     assert_eq!((copies.len(), copies[0].change), (1, 2));
     assert!(copies[0].bytes > key.len() as u64, "{copies:?}");
-    pending.level = 13;
-    assert!(shard.copies(&pending).is_empty());
     cluster.end().await;
 }
 

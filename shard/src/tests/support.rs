@@ -16,8 +16,8 @@ use caucus_peer::{
 };
 use caucus_raft::{Directory, Group, Host, HostParts, Inbox};
 use caucus_ring::{
-    ClusterId, ClusterMap, Epoch, FormatLevel, GroupId, GroupState, MapContent, NodeId,
-    PendingChanges, Replica, ReplicaId, ReplicaRole, Roles, Rules, VnodeMove, VnodeSet,
+    ClusterId, ClusterMap, Epoch, GroupId, GroupState, MapContent, NodeId, PendingChanges, Replica,
+    ReplicaId, ReplicaRole, Roles, Rules, VnodeMove, VnodeSet,
 };
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Mutex, watch};
@@ -69,7 +69,7 @@ fn replica(group: u32, node: u32) -> u64 {
 }
 
 /// Builds a map with groups 1 and 2 replicated on every node. Even vnodes belong to group 1, odd ones to group 2.
-fn map(nodes: u32, level: u32) -> Arc<ClusterMap> {
+fn map(nodes: u32) -> Arc<ClusterMap> {
     let group = |id: u32| caucus_ring::Group {
         id: GroupId(id),
         state: GroupState::Bootstrapping,
@@ -102,10 +102,7 @@ fn map(nodes: u32, level: u32) -> Arc<ClusterMap> {
             ..group(1)
         },
         owners: (0..VNODES).map(|v| GroupId(1 + v % GROUPS)).collect(),
-        pending: PendingChanges {
-            level,
-            ..PendingChanges::default()
-        },
+        pending: PendingChanges::default(),
     };
     Arc::new(ClusterMap::new(content).unwrap())
 }
@@ -216,11 +213,6 @@ pub(super) fn peers(node: u32) -> Arc<Peers> {
 impl TestShardCluster {
     /// Starts nodes 1 to `nodes` and waits until their groups are active and have leaders.
     pub(super) async fn start(nodes: u32, options: Options) -> TestShardCluster {
-        TestShardCluster::start_at(FormatLevel::LATEST.number(), nodes, options).await
-    }
-
-    /// Like `start`, at a given format level.
-    pub(super) async fn start_at(level: u32, nodes: u32, options: Options) -> TestShardCluster {
         let (oracle, oracle_requests) = MockOracle::new();
         let (begun, mut reports) = mpsc::unbounded_channel();
         let mut cluster = TestShardCluster {
@@ -228,7 +220,7 @@ impl TestShardCluster {
             oracle,
             oracle_requests,
             options,
-            map: watch::Sender::new(Some(map(nodes, level))),
+            map: watch::Sender::new(Some(map(nodes))),
             addrs: Arc::default(),
             begun,
             rules_reports: Arc::default(),
@@ -391,14 +383,6 @@ impl TestShardCluster {
             content.owners[usize::from(map.locate(key).0.0)] = GroupId(2);
         }
         content.pending.moves = BTreeMap::from([(number, known)]);
-        self.publish_map(content);
-    }
-
-    /// Publishes a map with a format level and without moves.
-    pub(super) fn publish_level(&self, level: u32) {
-        let mut content = self.map().content().clone();
-        content.pending.level = level;
-        content.pending.moves.clear();
         self.publish_map(content);
     }
 

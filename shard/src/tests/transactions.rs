@@ -10,13 +10,8 @@ use caucus_api::txn::only;
 use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
 use prost::Message;
 
-use caucus_ring::FormatLevel;
-
 use super::oracle::OracleMode;
 use super::support::{TestShardCluster, failure, until, value, within, without_oracle_timeout};
-
-/// The last format level at which the coordinator prepares first.
-const PREPARED_FIRST: u32 = FormatLevel::Settle.number() - 1;
 
 pub(super) fn operation(operation: TxnOp) -> Operation {
     operation.into()
@@ -249,13 +244,7 @@ async fn limited_range_read_returns_the_first_keys() {
 
 #[tokio::test]
 async fn cross_group_transaction_commits_at_one_revision() {
-    for level in [PREPARED_FIRST, FormatLevel::LATEST.number()] {
-        happens_at_one_revision(level).await;
-    }
-}
-
-async fn happens_at_one_revision(level: u32) {
-    let cluster = TestShardCluster::start_at(level, 1, without_oracle_timeout()).await;
+    let cluster = TestShardCluster::one().await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let txn = Txn {
         compares: vec![version_is(&mine, 0), version_is(&theirs, 0)],
@@ -352,8 +341,6 @@ pub(super) fn is(body: &RequestBody, matches: impl Fn(&WriteAction) -> bool) -> 
 /// The point at which the coordinator's leader fails.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FailurePoint {
-    /// The coordinator has prepared and is sending Prepare to the participants.
-    Prepared,
     /// The participants have prepared, and the coordinator is requesting the commit revision.
     Deciding,
     /// The decision is logged, but the participants have not received it.
@@ -361,8 +348,8 @@ enum FailurePoint {
 }
 
 /// Checks the outcome of a transaction, and of its retry under the same id, when the coordinator's leader fails.
-async fn fail_coordinator(level: u32, moment: FailurePoint) {
-    let mut cluster = TestShardCluster::start_at(level, 3, without_oracle_timeout()).await;
+async fn fail_coordinator(moment: FailurePoint) {
+    let mut cluster = TestShardCluster::start(3, without_oracle_timeout()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let txn = Txn {
         then: vec![add(&mine, 1), add(&theirs, 1)],
@@ -371,7 +358,6 @@ async fn fail_coordinator(level: u32, moment: FailurePoint) {
     let write = cluster.write(&mine, WriteAction::Delete(Default::default()));
     let leader = cluster.leader(1).await;
     cluster.reach.gate(move |_, body| match moment {
-        FailurePoint::Prepared => !is(body, |action| matches!(action, WriteAction::Prepare(_))),
         FailurePoint::Deciding => true,
         FailurePoint::Decided => !is(body, |action| matches!(action, WriteAction::Commit(_))),
     });
@@ -381,17 +367,11 @@ async fn fail_coordinator(level: u32, moment: FailurePoint) {
     let pending = cluster.send(leader, cluster.prepared(write.clone(), txn.clone()));
     let mut held = None;
     if moment == FailurePoint::Deciding {
-        // Grant the attempt id, and the revision of the participant's entry if it needs one.
-        for _ in 0..=u32::from(level < FormatLevel::UnnumberedSteps.number()) {
-            within("an oracle request", cluster.oracle_requests.recv())
-                .await
-                .unwrap()
-                .grant();
-        }
+        let attempt_id = within("an oracle request", cluster.oracle_requests.recv());
+        attempt_id.await.unwrap().grant();
         held = within("the last oracle request", cluster.oracle_requests.recv()).await;
     }
     let (group, decided) = match moment {
-        FailurePoint::Prepared => (1, false),
         FailurePoint::Deciding => (2, false),
         FailurePoint::Decided => (1, true),
     };
@@ -429,15 +409,12 @@ async fn fail_coordinator(level: u32, moment: FailurePoint) {
 
 #[tokio::test]
 async fn coordinator_failure_before_the_decision_aborts() {
-    fail_coordinator(PREPARED_FIRST, FailurePoint::Prepared).await;
-    fail_coordinator(FormatLevel::LATEST.number(), FailurePoint::Deciding).await;
+    fail_coordinator(FailurePoint::Deciding).await;
 }
 
 #[tokio::test]
 async fn coordinator_failure_after_the_decision_commits() {
-    for level in [PREPARED_FIRST, FormatLevel::LATEST.number()] {
-        fail_coordinator(level, FailurePoint::Decided).await;
-    }
+    fail_coordinator(FailurePoint::Decided).await;
 }
 
 /// The coordinator's state has no record of the attempt yet, so only the driver knows that it is not aborted.
@@ -500,13 +477,7 @@ async fn leaderless_participant_fails_the_transaction_definitely() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn conflicting_transactions_commit_once_and_atomically() {
-    for level in [PREPARED_FIRST, FormatLevel::LATEST.number()] {
-        all_happen_once(level).await;
-    }
-}
-
-async fn all_happen_once(level: u32) {
-    let cluster = TestShardCluster::start_at(level, 3, without_oracle_timeout()).await;
+    let cluster = TestShardCluster::start(3, without_oracle_timeout()).await;
     let (mine, theirs) = (cluster.key(1, 0), cluster.key(2, 0));
     let txn = Txn {
         then: vec![add(&mine, 1), add(&theirs, 1)],

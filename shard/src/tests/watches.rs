@@ -9,7 +9,6 @@ use caucus_api::shard::{
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{CommandBody, Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_engine::{Space, WriteBatch, keys};
-use caucus_ring::FormatLevel;
 use caucus_state::feed::Since;
 use caucus_state::layout;
 use prost::Message;
@@ -367,22 +366,19 @@ async fn quiet_held_group_confirms_the_revision_of_another_group() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lasting_hold_is_reported_from_level_14() {
-    for level in [FormatLevel::Release0_5, FormatLevel::Release0_6] {
-        let cluster = TestShardCluster::start_at(level.number(), 1, without_oracle_timeout()).await;
-        let held = hold_a_change(&cluster).await;
-        let mut watcher = MockWatchRouter::new();
-        let begin = watcher.begin(vec![all_of(&cluster, 1)]);
-        let mut poll = cluster.send(1, cluster.request(begin));
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(poll.is_open(), "a short hold causes no response");
-        tokio::time::sleep(Duration::from_secs(10)).await;
-        let response = followed(poll.reply().await);
-        assert!(response.is_held && response.position < held);
-        let expected = (level == FormatLevel::Release0_6).then_some(held);
-        assert_eq!(response.hold.map(|hold| hold.highest), expected);
-        cluster.end().await;
-    }
+async fn lasting_hold_is_reported() {
+    let cluster = TestShardCluster::one().await;
+    let held = hold_a_change(&cluster).await;
+    let mut watcher = MockWatchRouter::new();
+    let begin = watcher.begin(vec![all_of(&cluster, 1)]);
+    let mut poll = cluster.send(1, cluster.request(begin));
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    assert!(poll.is_open(), "a short hold causes no response");
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let response = followed(poll.reply().await);
+    assert!(response.is_held && response.position < held);
+    assert_eq!(response.hold.map(|hold| hold.highest), Some(held));
+    cluster.end().await;
 }
 
 #[tokio::test]

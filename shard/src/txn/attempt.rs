@@ -1,4 +1,4 @@
-//! The steps of an attempt that all format levels share: collecting a vote, committing, and reporting the outcome.
+//! The steps of an attempt around its decision: collecting a vote, committing, and reporting the outcome.
 
 use std::time::Duration;
 
@@ -124,7 +124,6 @@ impl TxnCoordinator {
             cfg!(test) || planted::any() || revision > attempt,
             "a commit revision must be granted after the attempt id (protocols.md §6)"
         );
-        let forgotten = decided.forgotten;
         // The commits continue after the client's deadline.
         let (this, id, taken) = (self.clone(), request.write.id, path.clone());
         let groups: Vec<u32> = self.others_of(prepare).collect();
@@ -137,7 +136,7 @@ impl TxnCoordinator {
                 "the request has no transaction".to_owned(),
             ));
         };
-        if !forgotten && let Some(answers) = txn::known(tree, &path, &decided.answers) {
+        if let Some(answers) = txn::known(tree, &path, &decided.answers) {
             // The decision is in the log, and the locks hide the groups that have not committed yet.
             return AttemptOutcome::Answer(TxnDone {
                 revision,
@@ -176,13 +175,10 @@ impl TxnCoordinator {
     ) -> AttemptOutcome {
         let (revision, path) = (decided.revision, decided.path);
         let answers = match all {
-            Some(_) | None if decided.forgotten => None,
             Some(mut parts) => {
                 parts.insert(0, decided.answers);
                 Some(txn::merge_answers(tree, &path, parts))
             }
-            // Up to format level 4, the votes are not retained.
-            None if votes.is_empty() => None,
             // A participant's response is lost, or the history that it had to read is compacted.
             None => txn::answers_from_votes(tree, &path, revision, decided.answers, votes),
         };

@@ -1,4 +1,4 @@
-//! Ids for attempts that their coordinator does not prepare. Each id is a revision that nothing else uses.
+//! The ids of attempts. Each id is a revision that nothing else uses.
 //!
 //! Ids are prefetched in blocks that double in size while they are needed, so that transactions rarely wait for one.
 //! Unused revisions are harmless, but the block size is capped, because a store may retain history by a count of

@@ -1,5 +1,5 @@
-//! Deferred reads (format level 14 and later). A *reader* is a group that only contributes small range reads to the
-//! response. It takes no lock and logs nothing (protocols.md §6).
+//! Deferred reads. A *reader* is a group that only contributes small range reads to the response.
+//! It takes no lock and logs nothing (protocols.md §6).
 //!
 //! ```text
 //!  probe the readers ─▶ two-phase commit of the other groups at revision R ─▶ read the readers at R ─▶ respond
@@ -8,7 +8,6 @@
 use caucus_api::shard::{Answer, Evaluate, Participant, Prepare, Txn, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody};
 use caucus_planted::Mark;
-use caucus_ring::FormatLevel;
 use caucus_state::txn;
 use tokio::time::Instant;
 
@@ -27,9 +26,6 @@ pub(super) struct DrivenRequest<'a> {
 impl TxnCoordinator {
     /// Removes the readers from the participants of a transaction, and returns them.
     pub(super) fn take_readers(&self, write: &Write, prepare: &mut Prepare) -> Vec<Participant> {
-        if !self.supports(FormatLevel::Release0_6) {
-            return Vec::new();
-        }
         let scope = self.parts.replica.published.view().scope.clone();
         match scope.routing(write.rules_version) {
             Ok(routing) => txn::take_readers(prepare, write.fingerprint != 0, routing),

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The coordinator does not prepare: one Settle entry checks its keys, executes its part and records the decision.
-//! `settle` drives an attempt up to the decision, and `attempt` completes it. `legacy` serves format levels up to 4.
+//! `settle` drives an attempt up to the decision, and `attempt` completes it.
 //! `deferred` serves the groups that only contribute small reads, and need no Prepare.
 //!
 //! In-memory state is only a cache: [`recover`](TxnCoordinator::recover) finds transactions in the state that no driver
@@ -19,7 +19,6 @@ mod attempt_ids;
 mod deferred;
 mod duplicates;
 mod evaluate;
-mod legacy;
 mod no_op_check;
 mod read_only;
 mod recovery;
@@ -33,7 +32,7 @@ use caucus_api::shard::{Reply, RequestId, Txn, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_planted as planted;
-use caucus_ring::{ClusterMap, FormatLevel};
+use caucus_ring::ClusterMap;
 use caucus_state::WriteKeys;
 use caucus_state::{PreparedTxns, txn};
 use caucus_sync::atomic::{AtomicU64, Ordering};
@@ -45,7 +44,7 @@ use tokio::time::{Instant, timeout_at};
 pub(crate) use self::attempt::{CONFLICT_PAUSE, unknown};
 use self::attempt_ids::AttemptIds;
 use crate::caller::Caller;
-use crate::failure::{blocked_by_transaction, queue_is_full, too_many_blocked};
+use crate::failure::queue_is_full;
 use crate::live_attempts::{AttemptGuard, LiveAttempts};
 use crate::other_groups::OtherGroups;
 use crate::read::{ReadJob, ReadRequest};
@@ -55,7 +54,7 @@ use crate::write::queue::WriteSender;
 use crate::write::revisions::Revisions;
 use crate::write::seniority::{RetryMemory, TxnAge};
 
-/// The maximum number of transactions per group that wait for a no-op check, or for an earlier attempt of their request.
+/// The maximum number of transactions per group that wait for a no-op check or a snapshot read.
 const WAITING_MAX: usize = 4096;
 /// The maximum number of cross-group transactions that a leader drives at a time.
 const DRIVING_MAX: usize = 4096;
@@ -149,24 +148,6 @@ impl TxnCoordinator {
         }
     }
 
-    /// Queues a duplicate request once its running attempt has released its locks. The request fails if its deadline
-    /// passes first or too many requests are waiting.
-    fn when_unlocked(&self, job: WriteJob, attempt: u64) {
-        let Ok(place) = self.parts.waiting.clone().try_acquire_owned() else {
-            return job.caller.fail(too_many_blocked());
-        };
-        let this = self.clone();
-        tokio::spawn(async move {
-            let unlocked = this.prepared().unlocked_for_writes(attempt);
-            let in_time = timeout_at(job.deadline, unlocked).await.is_ok();
-            drop(place);
-            match in_time {
-                true => this.send(job),
-                false => job.caller.fail(blocked_by_transaction()),
-            }
-        });
-    }
-
     /// Reconstructs the response to a transaction that was already executed.
     pub(crate) fn replay(&self, job: WriteJob, stored: TxnDone) {
         let this = self.metered();
@@ -183,18 +164,6 @@ impl TxnCoordinator {
         let map = self.parts.maps.borrow();
         map.as_ref()
             .map(|map| map.owner(map.ring().lease_vnode(id)).0)
-    }
-
-    /// Whether the cluster has reached a format level.
-    pub(crate) fn supports(&self, level: FormatLevel) -> bool {
-        self.parts.replica.supports(level)
-    }
-
-    /// Returns the format level for a new batch, or 0 while batches name none.
-    pub(crate) fn batch_level(&self) -> u32 {
-        let mut levels = [FormatLevel::Release0_6, FormatLevel::Release0_5].into_iter();
-        let level = levels.find(|level| self.supports(*level));
-        level.map_or(0, FormatLevel::number)
     }
 
     fn ages(&self) -> MutexGuard<'_, RetryMemory<TxnAge>> {

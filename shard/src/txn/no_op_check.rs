@@ -25,17 +25,12 @@ impl TxnCoordinator {
         let Some((write, prepare)) = split_prepare(write) else {
             return self.send(job);
         };
-        let settles = self.settles();
         // In this case each group performs the check when it receives the Prepare.
-        if settles && prepare.txn.as_ref().is_some_and(changes_if_all_hold) {
+        if prepare.txn.as_ref().is_some_and(changes_if_all_hold) {
             return self.settle(job, (write, prepare), true);
         }
-        let execute = move |this: &TxnCoordinator, job, request| match settles {
-            true => this.settle(job, request, false),
-            false => this.send(job),
-        };
         let Ok(place) = self.parts.waiting.clone().try_acquire_owned() else {
-            return execute(self, job, (write, prepare));
+            return self.settle(job, (write, prepare), false);
         };
         let this = self.clone();
         tokio::spawn(async move {
@@ -44,7 +39,7 @@ impl TxnCoordinator {
             drop(place);
             match guess {
                 Ok(Some(true)) => job.caller.answer(ReplyBody::Skipped(Unit {}), 0),
-                Ok(Some(false) | None) | Err(_) => execute(&this, job, (write, prepare)),
+                Ok(Some(false) | None) | Err(_) => this.settle(job, (write, prepare), false),
             }
         });
     }

@@ -1,6 +1,8 @@
 //! Recovers transactions that no driver on this leader owns, left by an earlier leader or a failed router. The
-//! coordinator aborts undecided attempts and completes decided ones; a participant queries the coordinator. An
-//! abandoned transaction therefore ends once all its groups have a quorum.
+//! coordinator completes decided attempts; a participant queries the coordinator. An abandoned transaction therefore ends
+//! once all its groups have a quorum.
+//!
+//! A coordinator stores an undecided attempt only if an earlier release has prepared it there. Recovery aborts that attempt.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -43,7 +45,7 @@ impl TxnCoordinator {
             for attempt in prepared {
                 let since = *first_seen.entry(attempt.attempt).or_insert(now);
                 let waits = match self.coordinates(&attempt) {
-                    // Wait one interval, because a local driver may be about to claim the attempt.
+                    // Wait one interval, because the driver's Commits may still be in flight.
                     true => CHECK_INTERVAL,
                     false => QUERY_AFTER,
                 };

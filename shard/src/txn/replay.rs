@@ -33,9 +33,6 @@ impl TxnCoordinator {
         deadline: Instant,
     ) -> Result<TxnDone, Failure> {
         match &write.action {
-            Some(WriteAction::Prepare(prepare)) => {
-                self.read_again(write, prepare, stored, deadline).await
-            }
             Some(WriteAction::Txn(tree)) => {
                 // The history does not show whether a session was valid, unless it still is.
                 let leases = self.parts.replica.published.leases();

@@ -1,4 +1,4 @@
-//! Cross-group transactions whose coordinator does not prepare (format level 5 and later).
+//! Drives an attempt of a cross-group transaction up to its decision.
 //!
 //! ```text
 //!  attempt id ─▶ remote Prepare ─▶ local Settle ─▶ respond ─▶ remote Commit ─▶ local Forget
@@ -16,7 +16,6 @@ use caucus_api::shard::{Abort, Operation, Part, Prepare, Problem, Settle, Txn, U
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
 use caucus_metrics::overload::{RequestQueue, ShedCause};
 use caucus_planted as planted;
-use caucus_ring::FormatLevel;
 use caucus_state::WriteKeys;
 use caucus_state::txn;
 use caucus_sync::atomic::Ordering;
@@ -40,16 +39,11 @@ impl TxnCoordinator {
     /// Executes a write, which may be a cross-group transaction.
     pub(crate) fn execute(&self, job: WriteJob, write: Write) {
         match split_prepare(write) {
-            Some(prepare) if job.step == Some(Step::Drive) && self.settles() => {
+            Some(prepare) if job.step == Some(Step::Drive) => {
                 self.settle(job, prepare, false);
             }
             Some(_) | None => self.send(job),
         }
-    }
-
-    /// Whether the cluster's format level supports Settle.
-    pub(super) fn settles(&self) -> bool {
-        self.supports(FormatLevel::Settle)
     }
 
     /// Executes a cross-group transaction. With `guess`, a failed compare makes the transaction a no-op that is not
@@ -218,7 +212,7 @@ impl TxnCoordinator {
             Err(failure) => return Some(AttemptOutcome::Failed(failure)),
         };
         prepare.attempt = live.attempt;
-        prepare.priority = age.priority(prepare, self.supports(FormatLevel::Release0_5));
+        prepare.priority = age.priority(prepare);
         planted::at(planted::TXN_COORDINATOR_PREPARED);
         let mut parts = Vec::with_capacity(prepare.participants.len());
         // With several voters, no single vote follows all Prepares.
@@ -279,9 +273,6 @@ impl TxnCoordinator {
         term: u64,
         deadline: Instant,
     ) -> AttemptOutcome {
-        if !self.supports(FormatLevel::Release0_5) {
-            return AttemptOutcome::Answer(refused(problem));
-        }
         let settle = WriteAction::Settle(Settle {
             prepare: Some(Prepare {
                 txn: Some(Txn {
@@ -420,7 +411,7 @@ impl TxnCoordinator {
     }
 
     /// Sends Abort to all other participants. An unreachable participant later queries the coordinator.
-    pub(super) fn abort_others(&self, write: &Write, prepare: &Prepare, attempt: u64) {
+    fn abort_others(&self, write: &Write, prepare: &Prepare, attempt: u64) {
         let encoded = step(write, WriteAction::Abort(Abort { attempt })).encode_to_vec();
         let encoded = bytes::Bytes::from(encoded);
         let deadline = Instant::now() + END_WAIT;

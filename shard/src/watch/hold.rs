@@ -6,11 +6,8 @@
 use std::time::Duration;
 
 use caucus_api::shard::{Hold, PreparedRange};
-use caucus_ring::FormatLevel;
 use caucus_state::ReplicaView;
 use tokio::time::Instant;
-
-use crate::replica::LocalReplica;
 
 /// The age of a hold at its first report, and the interval between the reports of an idle group.
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
@@ -35,7 +32,6 @@ impl HoldReports {
     /// Returns the schedule for the latest view, or `None` if there is nothing to report. `reach` is the poll's.
     pub(super) fn update(
         known: Option<HoldReports>,
-        replica: &LocalReplica,
         view: &ReplicaView,
         reach: u64,
         now: Instant,
@@ -46,8 +42,7 @@ impl HoldReports {
             return None;
         }
         let Some(mut known) = known.filter(|known| known.resolved == view.resolved) else {
-            let is_supported = replica.supports(FormatLevel::Release0_6);
-            return is_supported.then_some(HoldReports {
+            return Some(HoldReports {
                 resolved: view.resolved,
                 due: now + IDLE_INTERVAL,
                 last: None,

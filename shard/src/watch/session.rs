@@ -6,7 +6,7 @@ use caucus_api::interests::Interests;
 use caucus_api::shard::{Event, Follow, Followed, Interest, Span};
 use caucus_api::{Failure, ReplyBody, registry};
 use caucus_planted as planted;
-use caucus_ring::{FormatLevel, Vnode, VnodeRanges};
+use caucus_ring::{Vnode, VnodeRanges};
 use caucus_state::Scope;
 use caucus_state::feed::{FeedChange, Since};
 use tokio::time::Instant;
@@ -195,7 +195,7 @@ impl WatcherSession {
         let has_passed = self.reported < view.compacted && view.compacted <= self.at;
         let reached = has_passed || (reach > 0 && self.at >= reach);
         let is_idle = events.is_empty() && !reached;
-        self.hold = HoldReports::update(self.hold.take(), replica, &view, reach, now);
+        self.hold = HoldReports::update(self.hold.take(), &view, reach, now);
         if let Some(after) = ahead_after.filter(|after| *after < view.highest.max(confirmed))
             && is_idle
             && self.hold.is_some()
@@ -288,7 +288,7 @@ impl WatcherSession {
                 events,
                 position: self.at,
                 out_of_step: false,
-                has_more: self.has_more && replica.supports(FormatLevel::Release0_6),
+                has_more: self.has_more,
             });
         }
     }

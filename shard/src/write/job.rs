@@ -85,7 +85,7 @@ impl WriteJob {
 
     /// Whether the write takes locks.
     pub(crate) fn is_prepare(&self) -> bool {
-        matches!(self.step, Some(Step::Drive | Step::Join { .. }))
+        matches!(self.step, Some(Step::Join { .. }))
     }
 
     /// Whether the write completes a transaction whose outcome is known. Usually no client waits for it.
@@ -105,7 +105,7 @@ impl WriteJob {
 /// A transaction or a step of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// The coordinator's Prepare, or a single-group transaction. This leader drives the remaining steps.
+    /// A router's cross-group transaction. It never enters the log: this leader drives its steps.
     Drive,
     /// A participant's Prepare, with its request's wait-die priority: the older of two transactions waits. Priority 0
     /// means that the transaction holds no locks elsewhere and always waits.
@@ -115,7 +115,7 @@ pub(crate) enum Step {
         /// Whether the vote may depend on the entry's revision.
         needs_revision: bool,
     },
-    /// The decision of a coordinator that has not prepared, with its request's priority and home key.
+    /// The coordinator's decision, with its request's priority and home key.
     Settle { priority: u64, home: Bytes },
     /// A participant's Commit or Abort.
     End { attempt: u64, commits: bool },

@@ -86,6 +86,7 @@ fn look(
             records: Some(replica.records()),
             needs_response: true,
             charges_unused_values: true,
+            charges_metadata: true,
             unix_ms: None,
             clears_content_type: false,
             leases: None,

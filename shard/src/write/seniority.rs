@@ -40,16 +40,15 @@ pub(crate) struct TxnAge {
 
 impl TxnAge {
     /// Returns the wait-die priority of an attempt. Attempt IDs are prefetched, so a new transaction can look older than a
-    /// lease. With `favors_leases`, its first attempts are therefore junior.
-    pub(crate) fn priority(&mut self, prepare: &Prepare, favors_leases: bool) -> u64 {
+    /// lease. Its first attempts are therefore junior.
+    pub(crate) fn priority(&mut self, prepare: &Prepare) -> u64 {
         let age = *self.first_attempt.get_or_insert(prepare.attempt);
         match prepare.txn.as_ref().and_then(ended_grant) {
             // Priority 0 has another meaning.
-            Some(grant) if favors_leases && grant > 0 => age.min(grant),
+            Some(grant) if grant > 0 => age.min(grant),
             _ if self.conflicts >= JUNIOR_ATTEMPTS_MAX => age,
             _ if prepare.waits => KEY_ORDERED,
-            _ if favors_leases => age | JUNIOR,
-            _ => age,
+            _ => age | JUNIOR,
         }
     }
 }
@@ -88,14 +87,11 @@ mod tests {
 
     #[test]
     fn age_comes_from_the_first_attempt_or_the_lease() {
-        for (lease, waits, favors_leases, expected) in [
-            (0, true, true, [KEY_ORDERED, 100]),
-            (0, false, true, [JUNIOR + 100, 100]),
-            (7, true, true, [50, 50]),
-            (7, false, true, [50, 50]),
-            // Below format level 13, leases have no precedence.
-            (0, false, false, [100, 100]),
-            (7, true, false, [KEY_ORDERED, 100]),
+        for (lease, waits, expected) in [
+            (0, true, [KEY_ORDERED, 100]),
+            (0, false, [JUNIOR + 100, 100]),
+            (7, true, [50, 50]),
+            (7, false, [50, 50]),
         ] {
             let remove = TxnOp::Remove(Remove {
                 lease,
@@ -111,7 +107,7 @@ mod tests {
             let mut age = TxnAge::default();
             let priorities = [0, JUNIOR_ATTEMPTS_MAX].map(|conflicts| {
                 (age.conflicts, prepare.attempt) = (conflicts, 100 + u64::from(conflicts));
-                age.priority(&prepare, favors_leases)
+                age.priority(&prepare)
             });
             assert_eq!(priorities, expected);
         }

@@ -1,4 +1,4 @@
-//! Compression of large values (format level 7).
+//! Compression of large values.
 //!
 //! ```text
 //!  packed   codec u8 | value bytes u32 | data          codec 0: the value itself; 1: an LZ4 block
@@ -292,7 +292,7 @@ mod tests {
             let mut batch = Batch {
                 first_revision: 5,
                 writes: writes[..count].to_vec(),
-                level: 13,
+                level: 15,
                 ..Batch::default()
             };
             let logged = Command::decode(pack_batch(batch.clone())).unwrap();

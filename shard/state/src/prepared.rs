@@ -331,16 +331,6 @@ impl PreparedTxns {
         }
     }
 
-    /// Waits until a write may follow an attempt into the log.
-    pub async fn unlocked_for_writes(&self, attempt: u64) {
-        let mut changed = self.watch();
-        while self.lock().locks.stops_writes(attempt) {
-            if changed.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
     /// Calls `Locks::ends`. This is only a hint for the leader; the log decides.
     pub fn ends(&self, attempt: u64, is_ending: bool) {
         self.lock().locks.ends(attempt, is_ending);

@@ -66,13 +66,13 @@ pub(super) struct PositionRecord {
     /// The sum of [`VnodeRecord::value_bytes`].
     #[prost(uint64, tag = "4")]
     pub(super) value_bytes: u64,
-    /// The history floor if it is above `compacted`, which requires format level 12; otherwise 0.
+    /// The history floor if it is above `compacted`; otherwise 0.
     #[prost(uint64, tag = "5")]
     pub(super) history_floor: u64,
-    /// Requires format level 14.
+    /// Absent until the group's time is indexed; see [`crate::idempotency`].
     #[prost(message, optional, tag = "6")]
     pub(super) idempotency: Option<IdempotencyState>,
-    /// The revision below which no pin keeps history. Always 0 below format level 14.
+    /// The revision below which no pin keeps history.
     #[prost(uint64, tag = "7")]
     pub(super) pins_broken_below: u64,
 }
@@ -136,7 +136,7 @@ pub(super) struct VnodeRecord {
     pub(super) value_bytes: u64,
 }
 
-/// The states within the vnodes that a split has divided. Requires format level 9.
+/// The states within the vnodes that a split has divided.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct RangesRecord {
     /// Sorted by vnode and key.
@@ -220,10 +220,10 @@ pub(super) struct Arrival {
     /// The highest history floor that came with the parts.
     #[prost(uint64, tag = "7")]
     pub(super) history_floor: u64,
-    /// The checkpoint of the last part. Always empty below format level 14.
+    /// The checkpoint of the last part. Empty if the copy cannot be resumed.
     #[prost(bytes = "bytes", tag = "8")]
     pub(super) checkpoint: Bytes,
-    /// The highest revision of a change that the copy may lack. Always `None` below format level 14.
+    /// The highest revision of a change that the copy may lack. `None` if an earlier release has sent the copy.
     #[prost(uint64, optional, tag = "9")]
     pub(super) omitted_through: Option<u64>,
 }
@@ -247,7 +247,7 @@ pub(super) struct DedupItem {
     pub(super) vnode: u32,
     #[prost(message, required, tag = "4")]
     pub(super) outcome: Outcome,
-    /// The stored results of a transaction: an encoded `TxnDone`. Requires format level 13.
+    /// The stored results of a transaction: an encoded `TxnDone`.
     #[prost(bytes = "bytes", tag = "5")]
     pub(super) results: Bytes,
 }
@@ -262,20 +262,20 @@ pub(super) struct IdempotentRecord {
     pub(super) fingerprint: u64,
     #[prost(message, required, tag = "3")]
     pub(super) outcome: Outcome,
-    /// Whether the record came with a key range, which requires format level 9.
+    /// Whether the record came with a key range.
     #[prost(bool, tag = "4")]
     pub(super) is_copy: bool,
-    /// The stored results of a transaction: an encoded `TxnDone`. Requires format level 13.
+    /// The stored results of a transaction: an encoded `TxnDone`.
     #[prost(bytes = "bytes", tag = "5")]
     pub(super) results: Bytes,
-    /// The request's ID. Below format level 14, only the engine key stores it.
+    /// The request's ID. A legacy record has it only in its engine key.
     #[prost(fixed64, tag = "6")]
     pub(super) session: u64,
     #[prost(fixed64, tag = "7")]
     pub(super) sequence: u64,
 }
 
-/// A chunk of idempotency records. Requires format level 14.
+/// A chunk of idempotency records.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct IdempotentRecords {
     #[prost(message, repeated, tag = "1")]

@@ -90,9 +90,9 @@ pub struct IdempotencyKeys {
     pub copies: usize,
     /// No record has an earlier timestamp. The value is 0 without records.
     pub oldest: u64,
-    /// The group's time. Below format level 14, it is the timestamp of the newest record, or 0 without records.
+    /// The group's time. Until it is indexed, it is the timestamp of the newest record, or 0 without records.
     pub time: u64,
-    /// Records with an earlier timestamp have expired. The value is 0 below format level 14, which deletes them at once.
+    /// Records with an earlier timestamp have expired. The value is 0 until the time is indexed.
     pub horizon: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Key-value separation (format level 7): a record is stored inline, or as a head whose value is stored separately.
+//! Key-value separation: a record is stored inline, or as a head whose value is stored separately.
 //!
 //! ```text
 //!  inline   Record

@@ -45,8 +45,6 @@ pub enum WriteVerdict {
     Prepared {
         /// The attempt id.
         attempt: u64,
-        /// The revision of the request's first attempt.
-        priority: u64,
         /// This group's evaluation results.
         part: Part,
     },

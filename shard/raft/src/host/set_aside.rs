@@ -28,7 +28,7 @@ impl KeptSizes {
 
 impl Host {
     /// Durably adds or removes a cause for which a replica's data is set aside instead of deleted. `id` is the group and the
-    /// replica. Adding a cause requires format level 13, because earlier releases delete such data at startup.
+    /// replica.
     pub async fn protect(
         &self,
         id: (u32, u64),

@@ -151,7 +151,7 @@ impl Staging {
         self.sequence += 1;
         let earlier_bytes = std::mem::replace(&mut self.bytes, self.progress.add(&chunk));
         staged.release(self.bytes - earlier_bytes);
-        // The sender's cluster has reached the format level of blob files, but this node may not have applied that yet.
+        // The sender's group stores its values separately, but no replica of this node may have applied that step yet.
         let is_large = |pair: &wire::Pair| pair.key.first() == Some(&keys::state_kind::VALUE);
         if chunk.pairs.iter().any(is_large) {
             self.engine.enable_blob_files();

@@ -185,7 +185,7 @@ fn a_protected_replica_survives_every_crash_until_it_is_discarded() {
 }
 
 #[test]
-fn a_protection_leaves_the_address_book_of_level_12_intact() {
+fn a_protection_leaves_the_address_book_intact() {
     let (engine, mut batch) = (MemoryEngine::new(), WriteBatch::new());
     let book = bytes::Bytes::from_static(b"\x0a\x07\x08\x01\x12\x03a:1");
     batch.put(Space::State, keys::node(2), book.clone());

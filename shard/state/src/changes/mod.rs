@@ -54,7 +54,7 @@ pub struct ChangedKey {
     /// Whether the change replaced a record, which is then in the history under this revision.
     #[prost(bool, tag = "3")]
     pub(crate) replaces: bool,
-    /// See [`FeedChange::event_order`]. Always 0 below format level 12.
+    /// See [`FeedChange::event_order`]. Always 0 in the records of releases before 0.4.0.
     #[prost(uint32, tag = "4")]
     pub(crate) event_order: u32,
 }

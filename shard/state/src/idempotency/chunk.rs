@@ -13,7 +13,7 @@ use crate::record::{IdempotentRecord, IdempotentRecords, corrupt};
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(crate) struct ChunkPlace {
     pub(crate) time: u64,
-    /// 0 and the chunk's number, or the ID of its only record below format level 14.
+    /// 0 and the chunk's number, or the ID of a legacy record, which is alone in its chunk.
     pub(super) suffix: (u64, u64),
 }
 

@@ -15,7 +15,7 @@ use crate::record::corrupt;
 /// The size of a timestamp and a chunk number.
 const PLACE_BYTES: usize = 12;
 
-/// The index of one replica. Only the entries from below format level 14 are in memory, where clones share them.
+/// The index of one replica. Only the entries of legacy records are in memory, where clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct IdempotencyIndex(Arc<Mutex<HashMap<IdempotencyId, u64>>>);
 

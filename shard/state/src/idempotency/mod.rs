@@ -3,14 +3,15 @@
 //! ```text
 //!  IDEMPOTENT         timestamp | 0 | chunk number    ▶  records: ID, home vnode, fingerprint, outcome, results
 //!  IDEMPOTENCY_INDEX  session | sequence              ▶  timestamp u64 | chunk number u32
-//!  IDEMPOTENT         timestamp | session | sequence  ▶  one record from below format level 14
+//!  IDEMPOTENT         timestamp | session | sequence  ▶  one legacy record
 //! ```
 //!
 //! Time comes from the log, so every replica expires a record at the same entry. No record is evicted within its window,
 //! because a retry would then execute twice.
 //!
-//! At format level 14, the group's time advances by [`INDEXED_FROM_MS`]. The records from then on have an index on disk.
-//! Earlier records are not converted: their index stays in memory until they have expired.
+//! Earlier releases counted the group's time from 0, and wrote *legacy records*, which have no index on disk. The first entry
+//! with an *indexed time*, which counts from [`INDEXED_FROM_MS`], switches the group to indexed records. Legacy records are
+//! not converted: their index stays in memory until they have expired.
 
 mod chunk;
 mod index;
@@ -24,11 +25,11 @@ pub use self::pages::list_requests;
 pub(crate) use self::table::IdempotencyTable;
 pub use crate::replica_view::IdempotencyKeys;
 
-/// The origin of a group's time from format level 14. Earlier levels count from 0, and never reach it. The distance lets
-/// a new group give a timestamp to a record that is older than the group.
+/// The origin of the indexed time. The time of earlier releases never reaches it. The distance lets a new group give a
+/// timestamp to a record that is older than the group.
 pub const INDEXED_FROM_MS: u64 = 1 << 48;
 
-/// Converts a time of any format level to the time of level 14.
+/// Converts any time of a group to the indexed time.
 pub fn indexed_time(time_ms: u64) -> u64 {
     match time_ms < INDEXED_FROM_MS / 2 {
         true => time_ms + INDEXED_FROM_MS,
@@ -36,7 +37,7 @@ pub fn indexed_time(time_ms: u64) -> u64 {
     }
 }
 
-/// Whether a time belongs to format level 14. The timestamp of an imported record can precede the origin.
+/// Whether a time is an indexed one. The timestamp of an imported record can precede the origin.
 pub fn is_indexed(time_ms: u64) -> bool {
     indexed_time(time_ms) == time_ms
 }

@@ -40,9 +40,9 @@ struct WriteHead {
 #[derive(Default)]
 pub(crate) struct IdempotencyTable {
     index: IdempotencyIndex,
-    /// Below format level 14, only the time is in use, and it is not stored.
+    /// Until the time is indexed, only the time is in use, and it is not stored.
     state: IdempotencyState,
-    /// The records from below format level 14, and the newest of their timestamps.
+    /// The legacy records, and the newest of their timestamps.
     legacy: IdempotencyQueue,
     legacy_newest: u64,
     /// The chunk that the current entry is filling, and the size of its records.
@@ -61,7 +61,7 @@ impl IdempotencyTable {
         }
     }
 
-    /// Loads the table. Only the records from below format level 14 are read.
+    /// Loads the table. Only the legacy records are read.
     pub(crate) fn load(
         &mut self,
         view: &StateView,
@@ -88,7 +88,7 @@ impl IdempotencyTable {
         Ok(())
     }
 
-    /// Returns the state to store, from format level 14.
+    /// Returns the state to store, once the time is indexed.
     pub(crate) fn state(&self) -> Option<IdempotencyState> {
         is_indexed(self.state.time_ms).then_some(self.state)
     }
@@ -124,7 +124,7 @@ impl IdempotencyTable {
         };
     }
 
-    /// Expires the records before a time. From format level 14, the deletions are bounded, but outnumber the `writes`.
+    /// Expires the records before a time. With an indexed time, the deletions are bounded, but outnumber the `writes`.
     pub(crate) fn expire(
         &mut self,
         txn: &mut Txn,
@@ -167,7 +167,7 @@ impl IdempotencyTable {
         Ok(())
     }
 
-    /// Expires all records. From format level 14, the time jumps, so that every later import falls above the horizon.
+    /// Expires all records. An indexed time jumps, so that every later import falls above the horizon.
     pub(crate) fn clear(&mut self, txn: &mut Txn) -> Result<(), Error> {
         let Some(state) = self.state() else {
             return self.expire(txn, u64::MAX, 0);

@@ -328,7 +328,7 @@ impl GroupState {
 /// Deletes the history record that stands for the same version as a copied record. It exists if this cluster has replaced
 /// the version and the source has not, and its compaction would delete the separately stored value that the two share.
 ///
-/// The deletion needs no format level: the record is unreadable and unhashed, and each replica compacts on its own.
+/// Replicas may differ in this deletion: the record is unreadable and unhashed, and each replica compacts on its own.
 fn drop_replaced_twin(
     txn: &mut Txn,
     (vnode, key): (Vnode, &[u8]),

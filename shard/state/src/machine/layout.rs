@@ -1,4 +1,4 @@
-//! Online format migration: the conversion of a group to separately stored values (format level 7).
+//! Online format migration: the conversion of a group to separately stored values.
 //!
 //! The first `Convert` command switches all later writes to the new layout. Each command also converts the inline
 //! records up to a key that the leader has chosen, first in CURRENT and then in HISTORY. The position is part of the

@@ -6,6 +6,7 @@ pub mod layout;
 pub(crate) mod moves;
 pub(crate) mod offline;
 mod publish;
+mod replay;
 mod requests;
 pub mod rules;
 mod settle;
@@ -20,9 +21,10 @@ use caucus_api::{CommandBody, ProblemKind, WriteAction};
 use caucus_engine::{Engine, keys};
 use caucus_planted as planted;
 use caucus_raft::{Position, Reply, StateMachine, StateView, Txn};
-use caucus_ring::{FormatLevel, VnodeRanges, VnodeSet};
+use caucus_ring::{VnodeRanges, VnodeSet};
 use prost::Message;
 
+use self::replay::BatchRules;
 use crate::changes;
 use crate::dedup::{self, Dedup, Forgotten, ITEMS_MAX};
 use crate::feed::FeedChange;
@@ -94,9 +96,8 @@ pub struct GroupState {
     replaced: usize,
     /// The maximum bytes that a transaction in the current entry may read and replace.
     room: usize,
-    /// The format level of the current batch, or 0 below level 13.
-    level: u32,
-    /// The wall clock time of the current batch; `None` below level 13.
+    batch_rules: BatchRules,
+    /// The wall clock time of the current batch, if it has one.
     unix_ms: Option<u64>,
     /// Whether a local caller is waiting for the entry's result.
     needs_response: bool,
@@ -168,7 +169,7 @@ impl GroupState {
             is_cached: false,
             replaced: 0,
             room: TXN_BYTES_MAX,
-            level: 0,
+            batch_rules: BatchRules::default(),
             unix_ms: None,
             needs_response: true,
             scanned_bytes: 0,
@@ -211,11 +212,11 @@ impl GroupState {
         );
     }
 
-    /// Sets the limits, the format level and the clock for the writes of a batch.
+    /// Sets the limits, the rules and the clock for the writes of a batch.
     fn set_batch_rules(&mut self, batch: &Batch) {
         self.replaced = 0;
-        self.level = batch.level;
-        let has_time = self.applies(FormatLevel::Release0_5) && batch.unix_ms > 0;
+        self.batch_rules = BatchRules::of(batch);
+        let has_time = self.batch_rules.sets_mtime() && batch.unix_ms > 0;
         self.unix_ms = has_time.then_some(batch.unix_ms);
         self.room = match usize::try_from(batch.replace_max) {
             Ok(max @ 1..TXN_BYTES_MAX) => max,
@@ -389,11 +390,6 @@ impl GroupState {
         Ok(WriteVerdict::Done(outcome))
     }
 
-    /// Whether the rules of a format level, which must be 13 or later, apply to the current batch.
-    fn applies(&self, level: FormatLevel) -> bool {
-        self.level >= level.number()
-    }
-
     fn effects<'a>(&'a mut self, txn: &'a mut Txn) -> Effects<'a> {
         Effects {
             txn,
@@ -499,13 +495,8 @@ impl StateMachine for GroupState {
             Some(CommandBody::Content(content)) => Ok(Reply::new(self.content(txn, at, &content)?)),
             Some(CommandBody::Freeze(freeze)) => Ok(Reply::new(self.freeze(&freeze))),
             Some(CommandBody::Thaw(number)) => Ok(Reply::new(self.thaw(number))),
-            Some(CommandBody::LetGo(number)) => {
-                Ok(Reply::new(self.drop_moved_vnodes(txn, number, None)?))
-            }
-            Some(CommandBody::Purge(purge)) => {
-                let step = self.drop_moved_vnodes(txn, purge.r#move, Some(purge.records_max))?;
-                Ok(Reply::new(step))
-            }
+            Some(CommandBody::LetGo(number)) => Ok(Reply::new(self.let_go(txn, number)?)),
+            Some(CommandBody::Purge(purge)) => Ok(Reply::new(self.purge(txn, &purge)?)),
             Some(CommandBody::Close(close)) => Ok(Reply::new(self.close(&close))),
             Some(CommandBody::Rules(rules)) => Ok(Reply::new(self.set_rules(txn, &rules)?)),
             Some(CommandBody::Convert(step)) => self.convert(txn, &step).map(|()| Reply::none()),

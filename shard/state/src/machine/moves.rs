@@ -1,7 +1,7 @@
 //! State machine steps for vnodes that move to or from another group.
 //!
 //! ```text
-//!   source:       owned ──Freeze──▶ frozen ──LetGo──▶ left          frozen ──Thaw──▶ owned
+//!   source:       owned ──Freeze──▶ frozen ──Purge──▶ left          frozen ──Thaw──▶ owned
 //!   destination:  Adopt ──▶ arriving ──Content…──▶ complete ──Take──▶ owned
 //! ```
 //!
@@ -13,13 +13,14 @@
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    Adopt, Command, Content, Freeze, Lease, MovedRequest, PreparedTxn, Problem, Put, RequestId,
+    Adopt, Command, Content, Freeze, Lease, MovedRequest, PreparedTxn, Problem, Purge, Put,
+    RequestId,
 };
 use caucus_api::{CommandBody, ProblemKind};
 use caucus_engine::{Direction, Error, Reader, Space, keys};
 use caucus_planted as planted;
 use caucus_raft::{Position, Txn};
-use caucus_ring::{FormatLevel, Vnode, VnodeRanges};
+use caucus_ring::{Vnode, VnodeRanges};
 use prost::Message;
 
 use super::GroupState;
@@ -92,7 +93,7 @@ impl GroupState {
         }
         let kind = ProblemKind::LeaseNotOpen as i32;
         let not_open = WriteRejection::Problem(Problem { operation: 0, kind });
-        if !self.applies(FormatLevel::Release0_6) {
+        if !self.batch_rules.only_home_denies_leases() {
             return (self.arrivals.taken > 0 || self.arrivals.left > 0).then_some(not_open);
         }
         // Between Flip and Take, the put is only early. `Moved` lets it wait under the same request ID.
@@ -397,7 +398,19 @@ impl GroupState {
         MoveStep::Done
     }
 
-    /// Drops the vnodes of a move, whether outgoing or incoming.
+    /// Deletes the next records of a move, whether outgoing or incoming. The first entry evicts all its leases from memory.
+    pub(super) fn purge(&mut self, txn: &mut Txn, purge: &Purge) -> Result<MoveStep, Error> {
+        let vnodes = self.vnodes.of_move(purge.r#move);
+        if !self.vnodes.are(&vnodes, LEFT, purge.r#move)
+            && let Some(routing) = &self.routing
+        {
+            let has_left = |id: u64| vnodes.has_leases(routing.ring.lease_vnode(id));
+            self.published.leases().evict(has_left);
+        }
+        self.drop_moved_vnodes(txn, purge.r#move, Some(purge.records_max))
+    }
+
+    /// Gives up the vnodes of a move, and clears them up to the limit of one entry.
     pub(super) fn drop_moved_vnodes(
         &mut self,
         txn: &mut Txn,
@@ -405,16 +418,8 @@ impl GroupState {
         records_max: Option<u32>,
     ) -> Result<MoveStep, Error> {
         let vnodes = self.vnodes.of_move(number);
-        self.assert_not_served(&vnodes, "LetGo");
+        self.assert_not_served(&vnodes, "Purge");
         let is_first = !self.vnodes.are(&vnodes, LEFT, number);
-        // Only Purge has a limit. LetGo keeps the behavior of the format levels below 13.
-        if is_first
-            && records_max.is_some()
-            && let Some(routing) = &self.routing
-        {
-            let has_left = |id: u64| vnodes.has_leases(routing.ring.lease_vnode(id));
-            self.published.leases().evict(has_left);
-        }
         // A new scope discards the caches of readers, so only the first entry of the deletion publishes one.
         self.rescoped |= is_first || self.arrivals.arrivals.iter().any(|it| it.number == number);
         self.arrivals
@@ -553,12 +558,7 @@ pub(super) fn some(
 pub(super) fn skips_unknown(command: &Command, is_leader: bool) -> bool {
     let is_new = matches!(
         command.command,
-        Some(
-            CommandBody::Adopt(_)
-                | CommandBody::Content(_)
-                | CommandBody::LetGo(_)
-                | CommandBody::Purge(_)
-        )
+        Some(CommandBody::Adopt(_) | CommandBody::Content(_) | CommandBody::Purge(_))
     );
     planted::is(planted::UNKNOWN_ENTRY_SKIPPED) && is_new && !is_leader
 }

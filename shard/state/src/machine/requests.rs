@@ -5,7 +5,7 @@ use caucus_api::OutcomeKind;
 use caucus_api::shard::{Outcome, RequestId, TxnDone, Write};
 use caucus_engine::Error;
 use caucus_raft::Txn;
-use caucus_ring::{FormatLevel, Vnode};
+use caucus_ring::Vnode;
 use prost::Message;
 
 use super::GroupState;
@@ -46,7 +46,7 @@ impl GroupState {
         refusal: WriteRejection,
     ) -> Result<WriteVerdict, Error> {
         if matches!(refusal, WriteRejection::Problem(_))
-            && self.applies(FormatLevel::Release0_5)
+            && self.batch_rules.deduplicates_before_lease_check()
             && let Some(verdict) =
                 self.seen(txn, &write.id.unwrap_or_default(), write.fingerprint)?
         {

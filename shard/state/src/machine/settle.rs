@@ -1,4 +1,4 @@
-//! Decides a cross-group transaction in a coordinator that has not prepared it (format level 5 and later).
+//! Decides a cross-group transaction in its coordinator, which has not prepared it.
 //!
 //! All other participants are prepared, so their results stay valid until they learn the outcome. This one entry
 //! evaluates and changes the coordinator's own keys, like a single-group transaction. Only the decision record remains,

@@ -2,23 +2,20 @@
 //!
 //! A participant applies Prepare, and then Commit or Abort. The coordinator decides in one Settle entry (see `settle`),
 //! and drops the decision with Forget. Aborts need no record (presumed abort).
-//!
-//! Up to format level 4, the coordinator prepares first, and the revision of that Prepare is the attempt id. Decide
-//! applies only while exactly that Prepare is in the state. `txn/legacy.rs` drives this protocol.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    self as api, Answer, Commit, CrossGroupCommit, Decide, Forget, Outcome, Part, Prepare,
-    PreparedTxn, TxnDone, Write,
+    self as api, Answer, Commit, CrossGroupCommit, Forget, Outcome, Part, Prepare, PreparedTxn,
+    TxnDone, Write,
 };
 use caucus_api::{OutcomeKind, WriteAction};
 use caucus_engine::Error;
 use caucus_planted as planted;
 use caucus_raft::Txn;
-use caucus_ring::{FormatLevel, VnodeRanges};
+use caucus_ring::VnodeRanges;
 
 use super::{GroupState, NO_REVISION};
 use crate::leases::LeaseChanges;
@@ -112,7 +109,7 @@ impl GroupState {
             let is_foreign = !self
                 .vnodes
                 .are_leases_frozen(routing.ring.lease_vnode(put.lease))
-                && self.applies(FormatLevel::Release0_5)
+                && self.batch_rules.ignores_foreign_attaches()
                 && !self.vnodes.owned().contains(routing.vnode(key), key);
             (!is_foreign).then_some(refusal)
         })
@@ -127,7 +124,7 @@ impl GroupState {
         (tree, request): (&api::Txn, Option<&Write>),
         revision: u64,
     ) -> Result<WriteVerdict, Error> {
-        let set = || txn::read_write_set_at(tree, self.applies(FormatLevel::Release0_5));
+        let set = || txn::read_write_set_with(tree, self.batch_rules.locks_root_children());
         if let Some(refusal) = self.check_conflicts(set, revision) {
             return Ok(WriteVerdict::Refused(refusal));
         }
@@ -244,14 +241,14 @@ impl GroupState {
         if let Some(problem) = txn::first_problem(tree, &path, theirs()) {
             return Err(ExecError::Problem(problem));
         }
+        let results = if self.batch_rules.keeps_results() {
+            let own = view.is_response_replicated().then_some(&answers[..]);
+            txn::stored_results(tree, &path, revision, own, others)
+        } else {
+            Bytes::new()
+        };
         let written = TxnWrites {
-            results: match self.applies(FormatLevel::Release0_5) {
-                true => {
-                    let own = view.is_response_replicated().then_some(&answers[..]);
-                    txn::stored_results(tree, &path, revision, own, others)
-                }
-                false => Bytes::new(),
-            },
+            results,
             keys: std::mem::take(&mut view.written),
             event_orders: std::mem::take(&mut view.event_orders),
             layers: view.layers.take(),
@@ -266,6 +263,7 @@ impl GroupState {
         routing: &'a Routing,
         vnodes: &'a VnodeRanges,
     ) -> LocalStore<'a> {
+        let rules = self.batch_rules;
         LocalStore {
             reader: txn,
             storage: txn.storage(),
@@ -276,13 +274,12 @@ impl GroupState {
             cache: Some(&self.cache),
             records: None,
             needs_response: self.needs_response,
-            charges_unused_values: !self.applies(FormatLevel::Release0_5),
+            charges_unused_values: rules.charges_unused_values(),
+            charges_metadata: rules.charges_metadata(),
             unix_ms: self.unix_ms,
-            clears_content_type: self.applies(FormatLevel::Release0_5),
+            clears_content_type: rules.clears_content_type(),
             leases: Some(self.published.leases()),
-            ownership: self
-                .applies(FormatLevel::Release0_6)
-                .then_some(&self.vnodes),
+            ownership: rules.ends_leases_despite_copies().then_some(&self.vnodes),
         }
     }
 
@@ -322,7 +319,7 @@ impl GroupState {
         if let Some(refusal) = self.lacks_leases(tree, &routing) {
             return Ok(WriteVerdict::Refused(refusal));
         }
-        let attempt = match prepare.coordinator == self.group {
+        let attempt = match self.prepares_first(prepare) {
             true => revision,
             false => prepare.attempt,
         };
@@ -331,7 +328,7 @@ impl GroupState {
             priority => priority,
         };
         // A participant's Prepare changes no key, so it only needs a position after the applied writes.
-        let position = match revision == NO_REVISION && prepare.coordinator != self.group {
+        let position = match revision == NO_REVISION && !self.prepares_first(prepare) {
             true => self.highest.saturating_add(1),
             false => revision,
         };
@@ -364,11 +361,7 @@ impl GroupState {
             self.attempts.prepare(txn, record, set);
             self.highest = self.highest.max(revision);
         }
-        Ok(WriteVerdict::Prepared {
-            attempt,
-            priority,
-            part,
-        })
+        Ok(WriteVerdict::Prepared { attempt, part })
     }
 
     /// Returns the verdict that prevents a new attempt from being prepared, if any.
@@ -381,7 +374,7 @@ impl GroupState {
         revision: u64,
     ) -> Result<Option<WriteVerdict>, Error> {
         let id = write.id.unwrap_or_default();
-        if prepare.coordinator == self.group
+        if self.prepares_first(prepare)
             && let Some(verdict) = self.seen(txn, &id, write.fingerprint)?
         {
             return Ok(Some(verdict));
@@ -407,7 +400,7 @@ impl GroupState {
         let mut view = View::new(store, ReadAt::Now, revision).within(self.room);
         let compared = txn::survey(tree, &view);
         let tried = match self.needs_response && compared.is_ok() {
-            true => txn::try_all_paths(tree, &mut view, self.applies(FormatLevel::Release0_5))?,
+            true => txn::try_all_paths(tree, &mut view, self.batch_rules.keeps_results())?,
             // Only the deciding coordinator needs the problems and the results.
             false => Part::default(),
         };
@@ -416,59 +409,7 @@ impl GroupState {
         Ok(Part { compared, ..tried })
     }
 
-    /// The commit point: the transaction commits at this revision.
-    pub(super) fn decide(
-        &mut self,
-        txn: &mut Txn,
-        decide: &Decide,
-        revision: u64,
-    ) -> Result<WriteVerdict, Error> {
-        let Some(attempt) = self.attempts.get(decide.attempt).cloned() else {
-            return Ok(WriteVerdict::Refused(WriteRejection::Aborted));
-        };
-        if attempt.revision > 0 {
-            return Ok(WriteVerdict::Committed {
-                revision: attempt.revision,
-                path: attempt.path.clone(),
-                answers: None,
-            });
-        }
-        if !self.coordinates(&attempt) {
-            return Ok(WriteVerdict::Refused(WriteRejection::Malformed));
-        }
-        if revision <= self.highest {
-            return Ok(WriteVerdict::Refused(WriteRejection::Overtaken));
-        }
-        let id = attempt.id.unwrap_or_default();
-        let seen = self.seen(txn, &id, attempt.fingerprint)?;
-        if seen.is_some() {
-            // Since the Prepare, the request was executed by another attempt or abandoned by its session. An id
-            // executes once, and its recorded outcome must be the same after a restart. The driver retries and then
-            // receives that outcome.
-            self.attempts.remove(txn, decide.attempt);
-            return Ok(WriteVerdict::Refused(WriteRejection::Aborted));
-        }
-        let answers = self.execute(txn, &attempt, &decide.path, revision)?;
-        if let Some(routing) = self.routing.clone() {
-            let home = routing.home_vnode(&attempt.key);
-            let did = (home, outcome(revision), Bytes::new());
-            self.remember(txn, &id, attempt.fingerprint, did)?;
-        }
-        let path = decide.path.clone();
-        // The leader's tasks must see the attempt as undecided until the decision is published.
-        self.attempts.flush(txn, self.published.prepared());
-        self.attempts
-            .decide(txn, decide.attempt, revision, path.clone());
-        self.published.prepared().recent().skip_to(revision);
-        self.highest = revision;
-        Ok(WriteVerdict::Committed {
-            revision,
-            path,
-            answers,
-        })
-    }
-
-    fn coordinates(&self, attempt: &PreparedTxn) -> bool {
+    pub(super) fn coordinates(&self, attempt: &PreparedTxn) -> bool {
         let prepare = attempt.prepare.as_ref();
         prepare.is_some_and(|prepare| prepare.coordinator == self.group)
     }
@@ -515,7 +456,7 @@ impl GroupState {
     }
 
     /// Executes this group's share. Returns its responses, or `None` if one is no longer available.
-    fn execute(
+    pub(super) fn execute(
         &mut self,
         txn: &mut Txn,
         attempt: &PreparedTxn,
@@ -535,7 +476,7 @@ impl GroupState {
         let store = self.store(txn, &routing, &vnodes);
         let mut view = View::decided(store, revision);
         view.leases.keeps_prepared_attaches =
-            self.arrivals.taken > 0 && self.applies(FormatLevel::Release0_5);
+            self.arrivals.taken > 0 && self.batch_rules.keeps_prepared_attaches();
         let answers = txn::answer_decided(tree, path, &mut view)?;
         let (written, event_orders, leases) = (view.written, view.event_orders, view.leases);
         self.scanned_bytes = view.scanned_bytes.get();

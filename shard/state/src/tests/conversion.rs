@@ -1,4 +1,4 @@
-//! Tests of the conversion of inline values to format level 7.
+//! Tests of the conversion of inline values to separately stored ones.
 
 use std::sync::Arc;
 

@@ -10,7 +10,7 @@ use caucus_api::shard::{
 };
 use caucus_api::{CommandBody, ConditionKind, ProblemKind, TxnOp, WriteAction};
 use caucus_engine::keys::state_kind;
-use caucus_ring::{FormatLevel, Ring, Rule, RuleEntry, Rules, VnodeSet, wire};
+use caucus_ring::{Ring, Rule, RuleEntry, Rules, VnodeSet, wire};
 use proptest::prelude::*;
 use prost::Message;
 
@@ -365,7 +365,7 @@ impl GeneratedHistory {
             time_ms,
             forget_before_ms,
             // The map of a new leader may still show the previous level.
-            level: FormatLevel::Release0_5.number() * u32::from(entries % 7 > 2),
+            level: 13 * u32::from(entries % 7 > 2),
             ..Batch::default()
         });
     }

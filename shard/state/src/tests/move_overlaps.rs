@@ -58,7 +58,7 @@ fn a_moved_lease_accepts_no_key_during_the_purge_with_or_without_a_restart() {
 
 #[test]
 fn a_prepared_attach_commits_after_its_ending_lease_has_arrived() {
-    for (level, keys) in [(FormatLevel::Release0_5.number(), 1), (0, 0)] {
+    for (level, keys) in [(FormatLevel::LATEST.number(), 1), (13, 1), (0, 0)] {
         let (mut from, mut to) = (MoveGroup::new(1, 0..8), MoveGroup::new(2, 8..16));
         from.write(10, &lease(LEASE, LeaseStepKind::Grant));
         to.write(11, &lease(LEASE, LeaseStepKind::Open));

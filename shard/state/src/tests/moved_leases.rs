@@ -8,8 +8,9 @@ use caucus_ring::{FormatLevel, Vnode, VnodeSet};
 use super::moves::{MOVE, MoveGroup, adopt, begin, freeze, key, lease, put, send, send_pass, take};
 use crate::{MoveStep, WriteRejection, WriteVerdict};
 
-const OLD: u32 = FormatLevel::Release0_5.number();
-const NEW: u32 = FormatLevel::Release0_6.number();
+const OLD: u32 = 13;
+const NEW: u32 = 14;
+const LATEST: u32 = FormatLevel::LATEST.number();
 /// A lease whose home is vnode 3.
 const SOURCE_LEASE: u64 = 19;
 /// A lease whose home is vnode 9.
@@ -59,6 +60,8 @@ fn an_arriving_copy_does_not_prevent_the_end_of_a_lease() {
         (OLD, false, has_keys),
         (NEW, false, None),
         (NEW, true, has_keys),
+        (LATEST, false, None),
+        (LATEST, true, has_keys),
     ] {
         let end = lease(TARGET_LEASE, LeaseStepKind::End);
         for mut to in [
@@ -72,7 +75,11 @@ fn an_arriving_copy_does_not_prevent_the_end_of_a_lease() {
 
 #[test]
 fn a_departing_key_counts_until_its_deletion_begins() {
-    for (level, after_purge) in [(OLD, Some(ProblemKind::LeaseHasKeys)), (NEW, None)] {
+    for (level, after_purge) in [
+        (OLD, Some(ProblemKind::LeaseHasKeys)),
+        (NEW, None),
+        (LATEST, None),
+    ] {
         let (mut from, moved) = (MoveGroup::new(1, 0..8), VnodeSet::single(Vnode(4)));
         from.write(10, &lease(SOURCE_LEASE, LeaseStepKind::Grant));
         from.done(11, &put(1, &key(4, 0), "value", SOURCE_LEASE));
@@ -116,7 +123,7 @@ fn prepare_with_foreign_put() -> Write {
 
 #[test]
 fn only_the_serving_home_reports_a_lease_as_missing() {
-    for level in [OLD, NEW] {
+    for level in [OLD, NEW, LATEST] {
         let (mut from, mut to) = (MoveGroup::new(1, 0..8), MoveGroup::new(2, 8..16));
         from.write(10, &lease(SOURCE_LEASE, LeaseStepKind::Grant));
         let (moved, attach) = (

@@ -6,13 +6,13 @@ use caucus_api::shard::{
 };
 use caucus_api::txn::{TxnBuilder, below, only};
 use caucus_api::{CommandBody, ConditionKind, LeaseStepKind, ProblemKind, WriteAction};
-use caucus_ring::{FormatLevel, Ring, Vnode, VnodeSet};
+use caucus_ring::{Ring, Vnode, VnodeSet};
 use prost::Message;
 
 use super::moves::{MoveGroup, VNODES, key, lease, move_vnodes, put};
 use crate::{AppliedBatch, WriteRejection, WriteVerdict};
 
-const LEVEL: u32 = FormatLevel::Release0_5.number();
+const LEVEL: u32 = 13;
 const BUDGET_BYTES: u64 = 10_000;
 
 fn request(sequence: u64, txn: TxnBuilder) -> Write {

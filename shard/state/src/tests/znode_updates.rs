@@ -11,7 +11,7 @@ use super::super::{WriteRejection, WriteVerdict};
 use super::history::{GROUP, OTHER, owned};
 use super::znodes::{ZnodeFixture, create, sequential, step};
 
-const LEVELS: [u32; 2] = [0, FormatLevel::Release0_5.number()];
+const LEVELS: [u32; 4] = [0, 13, 14, FormatLevel::LATEST.number()];
 
 fn json_put() -> Put {
     Put {
@@ -59,9 +59,9 @@ fn set_data_clears_the_content_type_from_level_13() {
     let mut tree = ZnodeFixture::new();
     tree.run(vec![create("/a")]).unwrap();
     let key = znode::key(&tree.root, b"/a");
-    tree.write(&key, WriteAction::Put(json_put()));
     for level in LEVELS {
         tree.batch.level = level;
+        tree.write(&key, WriteAction::Put(json_put()));
         tree.run(vec![step(ZnodeStepKind::SetAcl, "/a")]).unwrap();
         assert!(!tree.records()[&key].content_type.is_empty());
         tree.run(vec![step(ZnodeStepKind::Set, "/a")]).unwrap();

@@ -241,11 +241,6 @@ impl Locks {
         }
     }
 
-    /// Whether an attempt blocks writes from entering the log.
-    pub(crate) fn stops_writes(&self, attempt: u64) -> bool {
-        self.held.get(&attempt).is_some_and(|held| !held.is_ending)
-    }
-
     pub(crate) fn unlock(&mut self, attempt: u64) {
         let Some(held) = self.held.remove(&attempt) else {
             return;
@@ -417,9 +412,9 @@ mod tests {
             assert_eq!(locks.conflicting_holder(&read_write_set("a!")), None);
             assert_eq!(locks.conflicting_holder(&read_write_set("a-b")), None);
             assert_eq!(reads(&locks).stops_key(b"a", None), Some(7));
-            assert!(locks.holds(7) && !locks.stops_writes(7));
+            assert!(locks.holds(7));
             locks.ends(7, false);
-            assert!(locks.conflicting_holder_of_key(b"a").is_some() && locks.stops_writes(7));
+            assert!(locks.conflicting_holder_of_key(b"a").is_some());
         }
     }
 

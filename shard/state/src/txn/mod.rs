@@ -49,7 +49,7 @@ pub(crate) use results::stored_results;
 pub use results::{answers_from_votes, constant_answers, reads_aside};
 pub use series::revision_count;
 pub use share::{few_vnodes, for_participant, share, without_tree};
-pub(crate) use tree::{attaching, attaching_keys, key_outside, read_write_set_at, touches};
+pub(crate) use tree::{attaching, attaching_keys, key_outside, read_write_set_with, touches};
 pub use tree::{check, chosen, has_compares, path, read_write_set, vnodes};
 pub(crate) use trial::try_all_paths;
 pub use view::{ExecError, LocalStore, View};

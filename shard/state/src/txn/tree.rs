@@ -158,11 +158,11 @@ pub fn has_compares(txn: &Txn) -> bool {
 
 /// Returns the keys that a transaction reads and writes in either branch.
 pub fn read_write_set(txn: &Txn) -> ReadWriteSet {
-    read_write_set_at(txn, true)
+    read_write_set_with(txn, true)
 }
 
-/// Returns the keys by the rules of a log entry's format level. Only znode operations differ, which are never prepared.
-pub(crate) fn read_write_set_at(txn: &Txn, is_release_0_5: bool) -> ReadWriteSet {
+/// Returns the keys by the rules of a log entry. Only znode operations differ, which are never prepared.
+pub(crate) fn read_write_set_with(txn: &Txn, locks_root_children: bool) -> ReadWriteSet {
     let mut set = ReadWriteSet::default();
     visit(txn, &mut 0, &mut |node| {
         let (span, writes) = match node {
@@ -190,7 +190,7 @@ pub(crate) fn read_write_set_at(txn: &Txn, is_release_0_5: bool) -> ReadWriteSet
                     return set.range(&sequence.prefix, &end, true);
                 }
                 Some(TxnOp::Znodes(znodes)) => {
-                    return znode_keys::touch(znodes, is_release_0_5, &mut set);
+                    return znode_keys::touch(znodes, locks_root_children, &mut set);
                 }
                 Some(TxnOp::Lease(step)) => {
                     return set.key(&leases::lock_key(step.id), leases::ends_attaching(step));

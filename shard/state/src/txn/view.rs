@@ -85,15 +85,18 @@ pub struct LocalStore<'a> {
     pub records: Option<CachedRecords<'a>>,
     /// Whether a caller is waiting for the responses. If not, reads that only serve the responses are skipped.
     pub needs_response: bool,
-    /// Whether the budget also counts the values that a read or a compare does not use, as it does below format level 13.
+    /// Whether the budget also counts the values that a read or a compare does not use.
     pub charges_unused_values: bool,
-    /// The `mtime` of the znodes that puts change; `None` below format level 13 and outside the state machine.
+    /// Whether the budget counts the metadata of znodes.
+    pub charges_metadata: bool,
+    /// The `mtime` of the znodes that puts change; `None` in entries of earlier releases and outside the state machine.
     pub unix_ms: Option<u64>,
-    /// Whether `setData` clears a znode's content type, as it does from format level 13 on.
+    /// Whether `setData` clears a znode's content type.
     pub clears_content_type: bool,
     /// The current leases; `None` for historical reads, whose lease operations are known to have succeeded.
     pub leases: Option<&'a LeaseTable>,
-    /// Distinguishes a lease's keys from the copies of a move; `None` below format level 14 and outside the state machine.
+    /// Distinguishes a lease's keys from the copies of a move; `None` in entries of earlier releases and outside the state
+    /// machine.
     pub ownership: Option<&'a Ownership>,
 }
 
@@ -302,8 +305,7 @@ impl<'a> View<'a> {
         let content_type = &stored.record.content_type;
         let value_bytes = usize::from(!self.skips_values.get()) * stored.value_bytes();
         let mut bytes = RECORD_BYTES + key.len() + value_bytes + content_type.len();
-        // Log entries below format level 13 ignore the metadata.
-        if !self.store.charges_unused_values || self.store.cache.is_none() {
+        if self.store.charges_metadata {
             bytes = bytes.max(znode::metadata_charge(&stored.record));
         }
         let rest = self.room.get().checked_sub(bytes);

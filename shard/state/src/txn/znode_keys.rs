@@ -9,8 +9,8 @@ use super::journal;
 use super::locks::ReadWriteSet;
 use crate::leases::{self, LeaseChanges, LeaseTable};
 
-/// Adds the keys that the steps read and write to `set`. `is_release_0_5` is false for a log entry below format level 13.
-pub(super) fn touch(request: &Znodes, is_release_0_5: bool, set: &mut ReadWriteSet) {
+/// Adds the keys that the steps read and write to `set`. `locks_root_children` is false only in entries of earlier releases.
+pub(super) fn touch(request: &Znodes, locks_root_children: bool, set: &mut ReadWriteSet) {
     let root = &request.root;
     if request.session != 0 {
         set.key(&leases::lock_key(request.session), false);
@@ -37,7 +37,7 @@ pub(super) fn touch(request: &Znodes, is_release_0_5: bool, set: &mut ReadWriteS
             ZnodeStepKind::Create | ZnodeStepKind::Delete | ZnodeStepKind::Expire => {
                 match step.is_sequential {
                     // The key of `/` is no prefix of its children's keys. A number starts with `-` or a digit.
-                    true if is_release_0_5 && step.path == "/" => {
+                    true if locks_root_children && step.path == "/" => {
                         set.range(&znode::key(root, b"/-"), &znode::key(root, b"/:"), true);
                     }
                     // The exact name is known only at execution.

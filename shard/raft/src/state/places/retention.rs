@@ -1,7 +1,7 @@
 //! The data that a node must not delete (deploy/caucus/PROTOCOLS.md, "Data that is set aside").
 //!
 //! One record lists the protected replicas and the copies that are set aside. A copy keeps its storage ids, so no data
-//! moves, and the record changes in the same batch as the replica's pointer. The record requires format level 13.
+//! moves, and the record changes in the same batch as the replica's pointer.
 
 use std::sync::Arc;
 

@@ -227,11 +227,7 @@ impl GroupModel {
             self.attempts.insert(attempt, prepared);
             self.highest = self.highest.max(granted);
         }
-        Ok(WriteVerdict::Prepared {
-            attempt,
-            priority,
-            part,
-        })
+        Ok(WriteVerdict::Prepared { attempt, part })
     }
 
     pub(super) fn decide(
