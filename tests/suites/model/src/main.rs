@@ -1,7 +1,6 @@
 //! Explicit-state models of the protocols between groups: revisions, transactions, reads, watches, moves,
 //! leases. Each rule has a case that fails without it; see `README.md`.
 
-mod attempts;
 mod case;
 mod checker;
 mod deferred_reads;
@@ -70,7 +69,7 @@ macro_rules! families {
     };
 }
 
-families!(oracle store lease entries attempts requests key_ages ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules relocated_history settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits shared_catch_up shared_frontier read_ahead resumed_copy deferred_reads pins);
+families!(oracle store lease entries requests key_ages ranges history feed marks revoke moves moved_leases replicas rollbacks routing_rules relocated_history settle recovery splits follower_reads global_reads lock_waits unnumbered_steps early_grants lock_fairness lock_places latches holds followed_changes promotion timelines read_waits shared_catch_up shared_frontier read_ahead resumed_copy deferred_reads pins);
 
 fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();

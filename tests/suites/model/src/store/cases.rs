@@ -95,13 +95,11 @@ fn drivers() -> Vec<ModelCase> {
         "B2 parallel prepares, decision removed, no tombstones": Fails("transaction partially applied: committed without a prepared participant"), rep([T, W(1)]), attempts = 1, coord_first = false, gc = true, tomb = false;
         "B2 wrong: abort without a record": Fails("transaction partially applied: a participant aborts a committed transaction"), rep([T]), abort_free = true;
         "B2 wrong: parallel prepares, participant never queries the outcome": Fails("a transaction stays prepared forever"), nat([T]), no_recovery = true, lossy = true;
-        "B2 coordinator first, participant need not query the outcome": Holds, rep([T, S(3, 0)]), no_recovery = true, lossy = true;
         "B2 correct, messages lost": HoldsSlow, rep([T, W(1)]), attempts = 2, lossy = true;
         "B2 parallel prepares, messages lost": Holds, nat([T]), lossy = true;
         "B2 parallel prepares, decision removed, tombstones kept": Fails("transaction partially applied: committed without a prepared participant"), rep([T, W(1)]), coord_first = false, gc = true;
         "B2 votes bound to their request: parallel, decision removed, no tombstones": Holds, rep([T, W(1)]), attempts = 2, coord_first = false, fresh_votes = true, gc = true, tomb = false;
         "B2 votes bound: same, messages lost, 2 coordinator changes": HoldsSlow, rep([T, S(3, 0)]), attempts = 2, changes = [2, 1], lossy = true, coord_first = false, fresh_votes = true, gc = true, tomb = false;
-        "B2 coordinator first, decision removed, messages lost, 2 changes": Holds, rep([T, S(3, 0)]), attempts = 2, changes = [2, 1], lossy = true, gc = true, tomb = false;
     }
 }
 

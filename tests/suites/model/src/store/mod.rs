@@ -6,6 +6,9 @@
 //! respond to a read that it has evaluated. Messages that remain deliverable forever and the `floor`/`rt` bookkeeping
 //! cover both. Variants that let it do more keep the state they need in `stale`.
 //!
+//! The coordinator's part of a transaction takes two entries here, Prepare and Decide. The product combines them in Settle,
+//! which [`crate::settle`] checks.
+//!
 //! The keys are x=0 (in group 0, may move to group 1), y=1 and m=2 (in group 1). Revisions are renumbered densely in
 //! each state.
 //!
