@@ -1,12 +1,11 @@
 //! Checks that an open, current watch never ends as compacted unless its history pin can have been broken or lost.
 //!
-//! A fault can lose a pin or fill a disk. A move or a change of the routing rules leaves compacted history behind, and
-//! routers announce no pins below format level 14. A *calm period* has none of these, so only a physical compaction can
-//! break a pin in it.
+//! A fault can lose a pin or fill a disk. A move or a change of the routing rules leaves compacted history behind.
+//! A *calm period* has none of these, so only a physical compaction can break a pin in it.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use caucus_ring::{Epoch, FormatLevel, Revision};
+use caucus_ring::{Epoch, Revision};
 use caucus_router::watch::{End, WatchUpdate};
 
 use crate::scene::Scene;
@@ -28,9 +27,7 @@ impl CalmPeriods {
         let maps = world.hosts.iter().filter_map(|it| it.alive()?.router.map());
         let map = maps.max_by_key(|it| it.epoch());
         let epoch = map.as_ref().map(|it| it.epoch());
-        let is_stable = map.is_some_and(|map| {
-            map.pending().moves.is_empty() && map.pending().supports(FormatLevel::Release0_6)
-        });
+        let is_stable = map.is_some_and(|map| map.pending().moves.is_empty());
         // A group recovery can lose the revisions that a watch has received.
         if has_fault || !is_stable || epoch != self.epoch || world.plan.recovers_groups() {
             (self.epoch, self.disturbed_at) = (epoch, world.now);

@@ -7,7 +7,7 @@ use caucus_api::WriteAction;
 use caucus_api::placement::Plan;
 use caucus_api::shard::Write;
 use caucus_engine::SpaceState;
-use caucus_ring::{ClusterMap, FormatLevel};
+use caucus_ring::ClusterMap;
 use caucus_router::Router;
 use tokio::time::{Duration, Instant, sleep};
 
@@ -104,9 +104,7 @@ pub(crate) fn simulate(options: &RunOptions, trace: Trace) -> (SimWorld, u64) {
 fn serving(host: &Host) -> Option<(Router, Arc<ClusterMap>)> {
     let router = host.alive()?.router;
     let map = router.map()?;
-    let is_ready = map.has_owners()
-        && map.pending().supports(FormatLevel::LATEST)
-        && map.groups().iter().all(|it| it.state.can_serve());
+    let is_ready = map.has_owners() && map.groups().iter().all(|it| it.state.can_serve());
     is_ready.then_some((router, map))
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use caucus_access::Frontend;
-use caucus_ring::{ClusterMap, FormatLevel};
+use caucus_ring::ClusterMap;
 use caucus_router::RouterOptions;
 use serde_json::{Value, json};
 
@@ -125,9 +125,7 @@ pub(super) fn boot(plan: SimPlan, load: SteadyLoad, trace: Trace) -> SimWorld {
 pub(super) fn is_ready(host: &Host) -> bool {
     let map = host.alive().and_then(|alive| alive.router.map());
     map.is_some_and(|map| {
-        map.has_owners()
-            && map.pending().supports(FormatLevel::LATEST)
-            && map.groups().iter().all(|group| group.state.can_serve())
+        map.has_owners() && map.groups().iter().all(|group| group.state.can_serve())
     })
 }
 

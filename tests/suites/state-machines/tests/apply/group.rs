@@ -109,7 +109,8 @@ impl<'a> FuzzedGroup<'a> {
                 u64::MAX - 20,
             ]),
             attempts: Vec::new(),
-            level: d.pick(&[FormatLevel::LATEST.number(), 0]),
+            // A log can hold the batches of any release. Those below level 13 name no level.
+            level: d.pick(&[FormatLevel::LATEST.number(), 0, 13, 14]),
             executed,
             accepted: 0,
         };
