@@ -6,7 +6,7 @@ use std::time::Duration;
 use caucus_api::placement::{FollowMap, Map};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_metrics::BackgroundTask;
-use caucus_ring::{ClusterMap, Epoch};
+use caucus_ring::{ClusterMap, Epoch, FormatLevel};
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{Backoff, PublishedU64, watch};
 use tokio::sync::Notify;
@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// The latest cluster map known to this process. Cheap to clone.
 ///
-/// Invariant: the epoch never decreases.
+/// Invariants: the epoch never decreases, and no map is below [`FormatLevel::FLOOR`].
 #[derive(Clone, Default)]
 pub struct Maps {
     shared: Arc<Inner>,
@@ -84,8 +84,11 @@ impl Maps {
         let _ = maps.wait_for(reached).await;
     }
 
-    /// Publishes a map if it is newer than the current one.
+    /// Publishes a map if it is newer than the current one, and has a format level at which this release serves.
     pub fn publish(&self, map: Arc<ClusterMap>) {
+        if !map.pending().supports(FormatLevel::FLOOR) {
+            return;
+        }
         self.shared.map.send_if_modified(|current| {
             let newer = current
                 .as_ref()
@@ -164,8 +167,12 @@ impl Maps {
         let replicas = map.placement().replicas.iter();
         let nodes = replicas.filter_map(|replica| map.node(replica.node));
         placement.learn(nodes.map(|node| node.peer_address.as_str()));
-        tracing::info!(epoch = map.epoch().0, "received a new cluster map");
+        let epoch = map.epoch();
         self.publish(map);
-        true
+        let is_published = self.epoch() >= epoch;
+        if is_published {
+            tracing::info!(epoch = epoch.0, "received a new cluster map");
+        }
+        is_published
     }
 }

@@ -255,6 +255,29 @@ async fn map_epoch_never_decreases() {
 }
 
 #[tokio::test]
+async fn maps_below_the_floor_are_ignored() {
+    let mut replica = Server::start().await;
+    let maps = Maps::default();
+    let running = tokio::spawn(maps.clone().follow(client(&[&replica])));
+    let mut content = map(3).content().clone();
+    content.pending.level = caucus_ring::FormatLevel::FLOOR.number() - 1;
+    let old = Map {
+        epoch: 3,
+        map: ClusterMap::new(content).unwrap().encode().into(),
+    };
+
+    let (link, request) = replica.next().await;
+    answer(&link, &request, PlacementResponseBody::Map(old));
+    let (link, request) = replica.next().await;
+    assert!(maps.current().is_none());
+    assert_eq!(known_epoch(&request), 0);
+
+    answer(&link, &request, map_response(4));
+    maps.reach(Epoch(4)).await;
+    running.abort();
+}
+
+#[tokio::test]
 async fn map_epoch_does_not_decrease_across_a_restart() {
     for (received, expected) in [(3, 5), (6, 6)] {
         let mut replica = Server::start().await;

@@ -7,6 +7,7 @@ use caucus_cli::fatal::Fatal;
 use caucus_http_types::accounts::Auth;
 use caucus_http_types::cluster::{Cluster, ClusterStatus, NodeInfo, NodeState};
 use caucus_http_types::rebalance::{Held, Rebalance};
+use caucus_server::FormatLevel;
 use hyper::Method;
 use serde::de::DeserializeOwned;
 
@@ -115,6 +116,20 @@ fn warnings(seen: &Cluster) -> impl Iterator<Item = Finding> {
 /// Checks whether the cluster uses the highest format level that all of its nodes support.
 fn level(seen: &Cluster) -> Finding {
     let used = seen.level;
+    let floor = FormatLevel::FLOOR.number();
+    if used < floor {
+        return Finding::critical(
+            "format level",
+            format!(
+                "the cluster uses level {used}, and a rolling upgrade to this release requires level {floor}"
+            ),
+            &format!(
+                "upgrade all nodes to release {} and run `caucus cluster upgrade`, or stop all nodes and start them with this \
+                 release",
+                FormatLevel::FLOOR.release()
+            ),
+        );
+    }
     // The level of an unresponsive node is unknown.
     let known = seen.nodes.iter().map(|node| node.level.unwrap_or(used));
     let known = known.min().unwrap_or(used);
@@ -210,13 +225,13 @@ mod tests {
 
     fn node(number: u64, replicas: u64, leads: u64) -> Value {
         json!({
-            "node": number, "state": "up", "roles": {"shard": true}, "level": 2,
+            "node": number, "state": "up", "roles": {"shard": true}, "level": 15,
             "replicas": replicas, "leads": leads,
         })
     }
 
     fn seen(nodes: &[Value]) -> Cluster {
-        parsed(json!({"level": 2, "nodes": nodes, "groups": vec![json!({}); 6]}))
+        parsed(json!({"level": 15, "nodes": nodes, "groups": vec![json!({}); 6]}))
     }
 
     #[test]
@@ -247,11 +262,13 @@ mod tests {
     fn unfinalized_upgrade_causes_a_warning() {
         let mut cluster = seen(&[node(1, 6, 2), node(2, 6, 2)]);
         assert_eq!(level(&cluster).severity, Severity::Ok);
-        cluster.level = 1;
+        cluster.level = 14;
         assert_eq!(level(&cluster).severity, Severity::Warning);
         // An unresponsive node may run an older release.
         cluster.nodes[1].level = None;
         assert_eq!(level(&cluster).severity, Severity::Ok);
+        cluster.level = 13;
+        assert_eq!(level(&cluster).severity, Severity::Critical);
     }
 
     #[test]

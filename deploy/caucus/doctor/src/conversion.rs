@@ -1,4 +1,4 @@
-//! The progress of the data conversion that follows an upgrade to format level 7.
+//! The progress of the data conversion that follows an upgrade from a release without key-value separation.
 
 use super::finding::Finding;
 use super::samples::Samples;

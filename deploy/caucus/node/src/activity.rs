@@ -1,7 +1,6 @@
 //! The transport for activity queries between nodes. The hosting process defines and serves the messages.
 //!
-//! A query travels as a placement request that consists of field 72. Earlier releases reject it as an unknown request,
-//! whereas a frame of an unknown service would make them close the link that Raft shares.
+//! A query travels as a placement request that consists of field 72.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -30,9 +29,9 @@ fn wrap(body: Bytes) -> Bytes {
     ActivityEnvelope { body: Some(body) }.encode_to_vec().into()
 }
 
-/// Returns `None` for the error response of an earlier release.
-fn unwrap(response: Bytes) -> Option<Bytes> {
-    ActivityEnvelope::decode(response).ok()?.body
+fn unwrap(response: Bytes) -> Bytes {
+    let envelope = ActivityEnvelope::decode(response).unwrap_or_default();
+    envelope.body.unwrap_or_default()
 }
 
 /// The receiving side.
@@ -80,7 +79,7 @@ impl ActivityChannel {
         self.inbox.handler.get_or_init(|| Arc::new(handler));
     }
 
-    /// Sends a query. The response is `None` if the node runs an earlier release, and empty if the node is busy.
+    /// Sends a query. The response is empty if the node is busy.
     ///
     /// # Errors
     ///
@@ -90,7 +89,7 @@ impl ActivityChannel {
         node: NodeId,
         request: Bytes,
         timeout: Duration,
-    ) -> Result<Option<Bytes>, CallError> {
+    ) -> Result<Bytes, CallError> {
         let addr = self
             .book
             .current(node.0)
@@ -112,8 +111,7 @@ impl ActivityChannel {
 
 #[cfg(test)]
 mod tests {
-    use caucus_api::PlacementResponseBody;
-    use caucus_api::placement::{Error, Request, Response};
+    use caucus_api::placement::Request;
 
     use super::*;
 
@@ -123,11 +121,6 @@ mod tests {
             Request::decode(wrap("query".into())),
             Ok(Request::default())
         );
-        let rejection = Response {
-            body: Some(PlacementResponseBody::Error(Error::default())),
-            ..Response::default()
-        };
-        assert_eq!(unwrap(rejection.encode_to_vec().into()), None);
-        assert_eq!(unwrap(wrap(Bytes::new())), Some(Bytes::new()));
+        assert_eq!(unwrap(wrap("response".into())), "response");
     }
 }

@@ -26,7 +26,7 @@ use crate::placement::{OwnPlacement, PlacementProxy};
 use crate::registration::Registration;
 use crate::service_probes::ProbeInbox;
 use crate::serving::ServingRoles;
-use crate::{Error, NodeHooks, NodeParts, NodeSettings, ReportedState, topology};
+use crate::{Error, NodeHooks, NodeParts, NodeSettings, ReportedState, floor, topology};
 
 /// The components that the services of a node share. None of them refers back to the context.
 pub(crate) struct NodeContext {
@@ -77,6 +77,8 @@ impl NodeContext {
         let peers = Peers::new(parts.net, hello, options);
         peers.set_own_addr(&settings.peer_addr);
         let member = node.filter(|_| parts.cluster_id.is_some());
+        let stored_level = parts.cluster_id.as_ref().map(|_| parts.format_level);
+        peers.accept_previous_release(stored_level.is_none_or(floor::admits_previous_release));
         if let Some(id) = parts.cluster_id {
             peers.set_cluster_id(id);
         }
@@ -103,7 +105,13 @@ impl NodeContext {
         let context = NodeContext {
             proxy: PlacementProxy::new(own.clone(), client.clone()),
             last_known,
-            registration: Registration::new(&settings, id, client.clone(), peers.clone()),
+            registration: Registration::new(
+                &settings,
+                id,
+                stored_level,
+                client.clone(),
+                peers.clone(),
+            ),
             settings,
             process: random_number(&parts.hooks).map_err(Error::System)?,
             hooks: parts.hooks,

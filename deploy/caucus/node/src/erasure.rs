@@ -10,7 +10,7 @@ use caucus_engine::{Engine, Error, Space, SpaceState, WriteBatch, keys};
 use caucus_metrics::BackgroundTask;
 use caucus_node_client::Maps;
 use caucus_raft::run_blocking;
-use caucus_ring::{FormatLevel, GroupId, NodeId};
+use caucus_ring::{Epoch, GroupId, NodeId};
 use caucus_sync::Backoff;
 use tokio::time::{sleep, timeout};
 
@@ -30,7 +30,7 @@ const REWRITE_BYTES_PER_MS: u64 = 16_000;
 const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(3600);
 
-/// Runs one erasure for each new epoch, from format level 13. Never completes.
+/// Runs one erasure for each new epoch. Never completes.
 pub(crate) async fn run(context: Arc<NodeContext>, node: NodeId, maps: Maps) {
     // An unreadable record only repeats the erasure.
     let stored = context
@@ -40,7 +40,8 @@ pub(crate) async fn run(context: Arc<NodeContext>, node: NodeId, maps: Maps) {
     let stored = stored.and_then(|bytes| bytes.first_chunk::<8>().copied());
     let mut erased = stored.map_or(0, u64::from_be_bytes);
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-    await_level_13(&maps).await;
+    // The node's turn depends on the map.
+    maps.reach(Epoch(1)).await;
     loop {
         let epoch = context.last_known.erasure_epoch_after(erased).await;
         let earlier = maps.current().map_or(0, |map| {
@@ -68,18 +69,6 @@ pub(crate) async fn run(context: Arc<NodeContext>, node: NodeId, maps: Maps) {
 fn time_to_turn(earlier_nodes: usize, disk_bytes: u64) -> Duration {
     let turn_ms = disk_bytes / REWRITE_BYTES_PER_MS;
     Duration::from_millis(turn_ms.saturating_mul(earlier_nodes as u64 + 1))
-}
-
-async fn await_level_13(maps: &Maps) {
-    let mut changes = maps.subscribe();
-    loop {
-        let map = changes.borrow_and_update().clone();
-        if map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5)) {
-            return;
-        }
-        // `maps` holds the sender.
-        _ = changes.changed().await;
-    }
 }
 
 async fn erase(context: &NodeContext, epoch: u64) -> Result<(), Error> {

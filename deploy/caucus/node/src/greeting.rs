@@ -9,10 +9,10 @@
 //! its previous one, so a copy of a data directory cannot displace the running original. A copy that keeps the address finds
 //! another process there, and stops.
 //!
-//! From format level 13, a registered node also greets each other node and each seed until that node's map lists it. A node
+//! A registered node also greets each other node and each seed until that node's map lists it. A node
 //! that was down during a join therefore knows the new member when a group recovery surveys it.
 //!
-//! A greeting travels as a placement request that consists of field 71. Earlier releases reject it as an unknown request.
+//! A greeting travels as a placement request that consists of field 71.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,7 +20,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_peer::{Lane, Link, Service};
-use caucus_ring::FormatLevel;
 use futures::StreamExt as _;
 use prost::Message;
 use tokio::time::{sleep, timeout};
@@ -195,16 +194,13 @@ impl Greeter {
 
     /// Greets the other nodes in turn, until the map of each has this node's address. Later members start with such a map.
     async fn introduce(&self) {
-        let has_level = || {
-            let map = self
-                .context
-                .roles
-                .0
-                .load_full()
-                .and_then(|it| it.router.map());
-            map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5))
+        let has_map = || {
+            let serving = self.context.roles.0.load();
+            serving
+                .as_ref()
+                .is_some_and(|serving| serving.router.map().is_some())
         };
-        while !has_level() || self.context.book.known_nodes().is_empty() {
+        while !has_map() || self.context.book.known_nodes().is_empty() {
             sleep(ROUND_INTERVAL).await;
         }
         let (book, own) = (&self.context.book, self.context.registration.node());

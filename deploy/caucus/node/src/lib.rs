@@ -22,6 +22,7 @@ mod disk;
 mod dispatch;
 mod erasure;
 mod fencing;
+mod floor;
 mod greeting;
 mod last_known;
 mod observer;

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 
 use caucus_api::placement::Overload;
 use caucus_metrics::overload::{OverloadSample, QueueSample};
-use caucus_ring::FormatLevel;
 
 /// The number of recent samples that count.
 const SAMPLES: usize = 15;
@@ -29,10 +28,10 @@ impl OverloadWindow {
         self.0.truncate(SAMPLES);
     }
 
-    /// Returns the overload that a report may contain at a format level.
-    pub(crate) fn report(&self, level: u32) -> Option<Overload> {
+    /// Returns the overload, if it has lasted long enough for a report.
+    pub(crate) fn report(&self) -> Option<Overload> {
         let overloaded = self.0.iter().filter(|queues| !queues.is_empty()).count();
-        if overloaded < OVERLOADED_SAMPLES_MIN || level < FormatLevel::Release0_6.number() {
+        if overloaded < OVERLOADED_SAMPLES_MIN {
             return None;
         }
         let mut overload = Overload::default();
@@ -66,7 +65,7 @@ mod tests {
             let queues = vec![queue];
             window.push(OverloadSample { received, queues });
         }
-        window.report(14)
+        window.report()
     }
 
     #[test]
@@ -76,7 +75,6 @@ mod tests {
         let overload = push(window, 1, (1000, 900, 0)).unwrap();
         assert_eq!(overload.queues, ["write"]);
         assert_eq!(overload.shed_requests, 4500);
-        assert_eq!(window.report(13), None);
         assert!(push(window, 60, (1000, 900, 0)).is_some());
         assert!(push(window, 10, (1000, 0, 0)).is_some());
         assert_eq!(push(window, 1, (1000, 0, 0)), None);

@@ -111,6 +111,8 @@ pub struct NodeParts {
     pub marks: Option<PathBuf>,
     /// The cluster ID, if it is known from an earlier registration.
     pub cluster_id: Option<Bytes>,
+    /// The highest format level of the cluster that this node has recorded. It has no meaning without a `cluster_id`.
+    pub format_level: u32,
     /// The storage ID, which is created with the data and lost with it.
     pub storage_id: Bytes,
     /// The network for connections to other nodes.

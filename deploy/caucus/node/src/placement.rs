@@ -3,8 +3,6 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
-use caucus_accounts::Accounts;
 use caucus_api::placement::move_report::Step;
 use caucus_api::placement::move_status::State;
 use caucus_api::placement::{
@@ -14,13 +12,12 @@ use caucus_api::placement::{
 use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_metrics::BackgroundTask;
-use caucus_node_client::{AuthCache, LocalPlacement, Maps, PlacementClient, PlacementError};
+use caucus_node_client::{AuthCache, LocalPlacement, PlacementClient, PlacementError};
 use caucus_placement::Placement;
-use caucus_ring::{FormatLevel, NodeId};
+use caucus_ring::NodeId;
 use caucus_shard::{AdaptiveTimeout, PlacementReporter, RevisionSource};
 use caucus_sync::{ArcSwapOption, Guard, Mutex};
 use futures::future::BoxFuture;
-use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 
 use crate::last_known::LastKnown;
@@ -88,10 +85,9 @@ pub(crate) fn auth_cache(
     node: NodeId,
     proxy: Arc<PlacementProxy>,
     last_known: Arc<LastKnown>,
-    maps: Maps,
 ) -> AuthCache {
     AuthCache::new(Arc::new(move |version, wait| {
-        let (proxy, last_known, maps) = (proxy.clone(), last_known.clone(), maps.clone());
+        let (proxy, last_known) = (proxy.clone(), last_known.clone());
         Box::pin(async move {
             // The request acknowledges `version`.
             last_known.await_durable(version).await;
@@ -100,32 +96,14 @@ pub(crate) fn auth_cache(
                 node: node.0,
                 wait_ms: wait.as_millis() as u32,
             });
-            let response = proxy.call(question, wait + ACCOUNTS_TIMEOUT).await;
-            let level = maps.current().map(|map| map.pending().level);
-            accounts_of(response, level, last_known.accounts_version())
+            match proxy.call(question, wait + ACCOUNTS_TIMEOUT).await? {
+                PlacementResponseBody::Accounts(delta) => Ok(delta),
+                _ => Err(PlacementError::Unavailable {
+                    last: "unexpected response type".to_owned(),
+                }),
+            }
         })
     }))
-}
-
-/// Returns the encoded accounts of a response. A leader of the first release rejects the request as invalid. That means
-/// "no users" only if the cluster's format level cannot store any, and this node has never stored any.
-fn accounts_of(
-    response: Result<PlacementResponseBody, PlacementError>,
-    level: Option<u32>,
-    stored_version: Option<u64>,
-) -> Result<Bytes, PlacementError> {
-    let predates_users = level.is_some_and(|level| level < FormatLevel::Accounts.number())
-        && stored_version.is_none_or(|version| version == 0);
-    match response {
-        Ok(PlacementResponseBody::Accounts(delta)) => Ok(delta),
-        Ok(_) => Err(PlacementError::Unavailable {
-            last: "unexpected response type".to_owned(),
-        }),
-        Err(PlacementError::Invalid(_)) if predates_users => {
-            Ok(Accounts::default().delta(0).encode_to_vec().into())
-        }
-        Err(error) => Err(error),
-    }
 }
 
 /// The node's interface to the placement group.
@@ -291,26 +269,6 @@ impl PlacementProxy {
                 Ok(Some(response)) => Ok(response),
                 Ok(None) | Err(_) => client.call(question, deadline).await,
             }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use caucus_accounts::AccountsDelta;
-
-    use super::*;
-
-    #[test]
-    fn a_rejected_request_means_no_users_only_below_their_format_level() {
-        let rejected =
-            |level, stored| accounts_of(Err(PlacementError::Invalid(String::new())), level, stored);
-        for stored in [None, Some(0)] {
-            let delta = AccountsDelta::decode(rejected(Some(1), stored).unwrap()).unwrap();
-            assert!(delta.has_header() && delta.version() == 0);
-        }
-        for (level, stored) in [(None, None), (Some(3), None), (Some(1), Some(7))] {
-            assert!(rejected(level, stored).is_err(), "{level:?} {stored:?}");
         }
     }
 }

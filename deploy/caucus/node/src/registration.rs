@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::placement::{Register, Registered};
+use caucus_api::placement::{FollowMap, Register, Registered};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_node_client::{PlacementClient, PlacementError};
 use caucus_peer::Peers;
@@ -16,7 +16,7 @@ use caucus_sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use caucus_sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::{Error, NodeSettings};
+use crate::{Error, NodeSettings, floor};
 
 /// The timeout of one attempt. Attempts are repeated until the placement group responds.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,6 +34,9 @@ pub(crate) struct Registration {
     may_rejoin: AtomicBool,
     /// The ID with which the cluster has accepted this process.
     accepted: watch::Sender<Option<u32>>,
+    /// The format level that the node has recorded; `None` before its first registration.
+    stored_level: Option<u32>,
+    floor_warning: floor::Warning,
     client: PlacementClient,
     peers: Arc<Peers>,
 }
@@ -42,6 +45,7 @@ impl Registration {
     pub(crate) fn new(
         settings: &NodeSettings,
         storage_id: Bytes,
+        stored_level: Option<u32>,
         client: PlacementClient,
         peers: Arc<Peers>,
     ) -> Registration {
@@ -61,6 +65,8 @@ impl Registration {
             requested: AtomicU32::new(request.node),
             may_rejoin: AtomicBool::new(settings.rejoin_after_data_loss && !has_registered),
             accepted: watch::Sender::new(None),
+            stored_level,
+            floor_warning: floor::Warning::default(),
             request,
             client,
             peers,
@@ -96,14 +102,34 @@ impl Registration {
         accepted.unwrap_or_else(|| self.requested.load(Ordering::Relaxed))
     }
 
-    async fn attempt(&self, limit: Duration) -> Result<Option<(NodeId, Bytes)>, Error> {
-        let node = self.requested.load(Ordering::Relaxed);
+    /// Sends the request. A new node first checks the cluster's format level, because an earlier release would accept it.
+    async fn send(
+        &self,
+        node: u32,
+        deadline: Instant,
+    ) -> Result<PlacementResponseBody, PlacementError> {
+        if self.stored_level.is_none() {
+            let request = PlacementRequestBody::FollowMap(FollowMap::default());
+            if let PlacementResponseBody::Map(map) = self.client.call(request, deadline).await?
+                && let Some(level) = floor::level_to_avoid(&map.map)
+            {
+                self.floor_warning.log(level);
+                tokio::time::sleep_until(deadline).await;
+                let last = format!("the cluster is at format level {level}");
+                return Err(PlacementError::Unavailable { last });
+            }
+        }
         let request = PlacementRequestBody::Register(Register {
             node,
             ..self.request.clone()
         });
+        self.client.call(request, deadline).await
+    }
+
+    async fn attempt(&self, limit: Duration) -> Result<Option<(NodeId, Bytes)>, Error> {
+        let node = self.requested.load(Ordering::Relaxed);
         let lineage = self.peers.fence().record().lineage;
-        match self.client.call(request, Instant::now() + limit).await {
+        match self.send(node, Instant::now() + limit).await {
             Ok(PlacementResponseBody::Registered(Registered { node: 0, .. })) => {
                 Err(Error::Refused("no node ID was assigned".to_owned()))
             }
@@ -135,6 +161,9 @@ impl Registration {
             Err(PlacementError::Refused(reason)) => Err(Error::Refused(reason)),
             Err(error) => {
                 tracing::info!(%error, "waiting for the placement group");
+                if let Some(level) = self.stored_level {
+                    self.floor_warning.log(level);
+                }
                 Ok(None)
             }
         }

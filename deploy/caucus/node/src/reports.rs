@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use caucus_api::health::Kind;
 use caucus_api::placement::{
-    CheckImpairment, Contact, DiskReport, HealthSummary, LaggingWatches, Leads, Load, NodeStatus,
-    ReplicaReport, Report, Reported,
+    Contact, DiskReport, HealthSummary, LaggingWatches, Leads, Load, NodeStatus, ReplicaReport,
+    Report, Reported,
 };
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_engine::{SpaceState, Stats};
 use caucus_metrics::BackgroundTask;
 use caucus_raft::{CorruptReplica, Group};
 use caucus_ring::{FormatLevel, GroupId, NodeId};
-use caucus_router::WatchLag;
 use caucus_shard::Shard;
 use caucus_sync::Mutex;
 use caucus_sync::atomic::{AtomicBool, Ordering};
@@ -138,7 +137,7 @@ impl Reporter {
                 out_of_sync: contact.out_of_sync,
                 no_space: contact.leads && group.space().quorum != SpaceState::Ok,
             }),
-            has_read_errors: host.has_read_errors(group) && self.supports(FormatLevel::Release0_6),
+            has_read_errors: host.has_read_errors(group),
         }
     }
 
@@ -156,7 +155,7 @@ impl Reporter {
             replicas: groups.iter().map(|it| self.replica(it)).collect(),
             level: FormatLevel::LATEST.number(),
             low_space: stats.low_space,
-            is_out_of_space: stats.low_space && self.is_out_of_space(),
+            is_out_of_space: stats.low_space && self.context.engine.space() == SpaceState::Full,
             disk: self.full_disk(stats),
             corruption: stats.corruption.clone().unwrap_or_default(),
             audit_failure: self.serving.router.audit_failure().unwrap_or_default(),
@@ -176,18 +175,17 @@ impl Reporter {
             stalled_watches: failing.watches,
             lagging_watches: self.lagging_watches(),
             is_certificate_expired: (self.context.hooks.is_certificate_expired)(),
-            reached_connection_limits: self.reached_connection_limits(),
+            reached_connection_limits: (self.context.hooks.reached_connection_limits)(),
             idempotency_limit: self
                 .serving
                 .shard
                 .as_ref()
                 .and_then(|it| it.idempotency_limit()),
             set_aside_groups: self.set_aside_groups(),
-            set_aside_bytes: self.set_aside_bytes(),
-            check_impairment: self.check_impairment(),
-            overload: self.overload().report(self.level()),
-            has_failed_start: self.context.host.has_failed_start()
-                && self.supports(FormatLevel::Release0_6),
+            set_aside_bytes: self.context.host.set_aside_bytes(),
+            check_impairment: self.context.service_probes.impairment(),
+            overload: self.overload().report(),
+            has_failed_start: self.context.host.has_failed_start(),
         };
         self.add_corrupt_replicas(&mut about);
         about
@@ -197,25 +195,12 @@ impl Reporter {
         self.overload.lock().expect("the mutex is not poisoned")
     }
 
-    /// Returns the cluster's format level, or 0 without a map.
-    fn level(&self) -> u32 {
-        let map = self.serving.router.map();
-        map.map_or(0, |map| map.pending().level)
-    }
-
     fn lagging_watches(&self) -> Option<LaggingWatches> {
-        reportable_lag(&self.serving.router.watch_lag(), self.level())
-    }
-
-    fn check_impairment(&self) -> Option<CheckImpairment> {
-        let impairment = self.context.service_probes.impairment();
-        impairment.filter(|_| self.supports(FormatLevel::Release0_6))
-    }
-
-    fn set_aside_bytes(&self) -> u64 {
-        let map = self.serving.router.map();
-        let map = map.filter(|map| map.pending().supports(FormatLevel::Release0_5));
-        map.map_or(0, |_| self.context.host.set_aside_bytes())
+        let lag = self.serving.router.watch_lag();
+        (lag.behind > 0).then_some(LaggingWatches {
+            behind: lag.behind as u64,
+            oldest_ms: lag.oldest.as_millis() as u64,
+        })
     }
 
     fn set_aside_groups(&self) -> Vec<u32> {
@@ -226,24 +211,10 @@ impl Reporter {
         groups
     }
 
-    fn is_out_of_space(&self) -> bool {
-        self.supports(FormatLevel::Release0_5) && self.context.engine.space() == SpaceState::Full
-    }
-
-    fn supports(&self, level: FormatLevel) -> bool {
-        let map = self.serving.router.map();
-        map.is_some_and(|map| map.pending().supports(level))
-    }
-
     fn full_disk(&self, stats: &Stats) -> Option<DiskReport> {
         let disk = self.context.disk_report(stats);
         let is_full = disk.is_low || disk.snapshot_bytes > 0;
-        (is_full && self.supports(FormatLevel::Release0_6)).then_some(disk)
-    }
-
-    fn reached_connection_limits(&self) -> Vec<String> {
-        let reached = (self.context.hooks.reached_connection_limits)();
-        reportable_limits(reached, self.level())
+        is_full.then_some(disk)
     }
 
     /// Lists the replicas that need a rebuild, including those that could not start.
@@ -317,7 +288,6 @@ impl Reporter {
         if let (true, Some(rejoin)) = (reported.rejoin, &self.context.hooks.rejoin) {
             rejoin.begin(&self.context.client.addrs());
         }
-        // A leader of an earlier release sends no summary.
         self.publish_health(reported.health.unwrap_or_default());
         if let (Some(shard), Some(wanted)) = (&self.serving.shard, reported.hand_over) {
             shard.start_transfer(wanted).await;
@@ -356,21 +326,6 @@ fn storage_stall(groups: &[Group]) -> Duration {
     own.map(|it| it.lasted).max().unwrap_or_default()
 }
 
-/// Returns the connection limits that a report may contain at a format level.
-fn reportable_limits(reached: Vec<String>, level: u32) -> Vec<String> {
-    match level >= FormatLevel::Release0_5.number() {
-        true => reached,
-        false => Vec::new(),
-    }
-}
-
-/// Returns the watch lag that a report may contain at a format level.
-fn reportable_lag(lag: &WatchLag, level: u32) -> Option<LaggingWatches> {
-    let (behind, oldest_ms) = (lag.behind as u64, lag.oldest.as_millis() as u64);
-    let is_reported = behind > 0 && level >= FormatLevel::Release0_6.number();
-    is_reported.then_some(LaggingWatches { behind, oldest_ms })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -392,21 +347,5 @@ mod tests {
         assert_eq!(about.contradicted_groups, [3]);
         let reasons = Vec::from_iter(about.replicas.iter().map(|it| &*it.stopped));
         assert_eq!(reasons, ["unreadable"; 3]);
-    }
-
-    #[test]
-    fn watch_lag_is_reported_only_from_level_14() {
-        let lag = WatchLag {
-            behind: 3,
-            oldest: Duration::from_secs(2),
-        };
-        let report = |level| reportable_lag(&lag, level).map(|it| (it.behind, it.oldest_ms));
-        assert_eq!([13, 14].map(report), [None, Some((3, 2000))]);
-    }
-
-    #[test]
-    fn connection_limits_are_reported_only_from_level_13() {
-        let count = |level| reportable_limits(vec!["a setting".to_owned()], level).len();
-        assert_eq!([0, 12, 13].map(count), [0, 0, 1]);
     }
 }

@@ -135,7 +135,7 @@ impl RunningNode {
     pub fn serve(&self, node: NodeId) -> Result<Serving, Error> {
         let (context, maps) = (&self.context, Maps::after_restart(self.stored_map()));
         let (proxy, last_known) = (context.proxy.clone(), context.last_known.clone());
-        let auth_cache = placement::auth_cache(node, proxy, last_known, maps.clone());
+        let auth_cache = placement::auth_cache(node, proxy, last_known);
         self.connect_last_known(node, &maps, &auth_cache);
         let (book, peers) = (context.book.clone(), context.peers.clone());
         context.spawn(maps.clone().follow(context.client.clone()));

@@ -1,6 +1,6 @@
 //! The transport for the probes of service instances. The hosting process defines and serves the messages.
 //!
-//! From format level 14, a probe travels as a placement request that consists of field 74.
+//! A probe travels as a placement request that consists of field 74.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

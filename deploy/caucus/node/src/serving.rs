@@ -5,7 +5,7 @@ use std::sync::Arc;
 use caucus_api::shard::{Reply, Txn, TxnDone};
 use caucus_api::{Failure, RequestBody};
 use caucus_node_client::AuthCache;
-use caucus_ring::{ClusterMap, FormatLevel, GroupId};
+use caucus_ring::{ClusterMap, GroupId};
 use caucus_router::Router;
 use caucus_shard::{OtherGroups, Shard};
 use caucus_sync::{ArcSwapOption, watch};
@@ -34,10 +34,7 @@ impl Serving {
     /// has stopped.
     pub async fn level_above(&self, level: u32) -> u32 {
         let mut maps = self.maps.clone();
-        let now = |map: &Option<Arc<ClusterMap>>| {
-            map.as_ref()
-                .map_or(FormatLevel::Initial.number(), |map| map.pending().level)
-        };
+        let now = |map: &Option<Arc<ClusterMap>>| map.as_ref().map_or(0, |map| map.pending().level);
         let above = maps.wait_for(|map| now(map) > level).await;
         let above = above.map(|map| now(&map));
         match above {

@@ -225,7 +225,7 @@ impl OfflineRecovery {
     /// Earlier releases record cross-group transactions only in the Raft log, which may have been purged.
     fn warn_of_unrecorded_transactions(&mut self) {
         let map = self.map();
-        if map.is_some_and(|map| map.pending().supports(FormatLevel::Recovery)) {
+        if map.is_some_and(|map| map.pending().supports(FormatLevel::FLOOR)) {
             return;
         }
         let purged = self

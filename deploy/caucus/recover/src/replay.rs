@@ -141,7 +141,7 @@ impl ReplayedGroup {
         let (attempt, revision, path) = (commit.attempt, commit.revision, commit.path);
         let prepared = self.published.prepared().get(attempt);
         let coordinator = prepared.and_then(|txn| Some(txn.prepare.as_ref()?.coordinator));
-        // Up to format level 4, a coordinator prepares too.
+        // In the logs of the first releases, a coordinator prepares too.
         let (action, first_revision) = match coordinator == Some(self.id()) {
             true => (WriteAction::Decide(Decide { attempt, path }), revision),
             false => {

@@ -23,7 +23,7 @@ use crate::config::{Engine, ValidatedConfig};
 
 /// The format level of a new directory. The level then follows the cluster's, so that a release that cannot read the
 /// data refuses to open the directory.
-const FIRST_FORMAT: u32 = FormatLevel::Initial.number();
+const FIRST_FORMAT: u32 = 1;
 const IDENTITY: &str = "IDENTITY";
 const LOCK: &str = "LOCK";
 const STORE: &str = "store";

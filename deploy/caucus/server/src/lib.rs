@@ -23,8 +23,7 @@ mod signals;
 use caucus_process::block_on_main_thread;
 use caucus_process::fatal::Fatal;
 
-/// The highest format level that a node supports.
-pub const FORMAT_LEVEL: u32 = caucus_ring::FormatLevel::LATEST.number();
+pub use caucus_ring::FormatLevel;
 
 /// Runs `caucus dev`.
 pub fn run_dev(args: dev::Args) -> Result<(), Fatal> {

@@ -21,7 +21,7 @@ use crate::identity::{self, set_aside};
 use crate::node::{NodeError, Stop};
 use crate::server::ConfigArgs;
 
-/// Parts of the cluster's refusals of a node ID. Refusals are plain text, also from a leader of an earlier release.
+/// Parts of the cluster's refusals of a node ID. Refusals are plain text.
 pub(crate) const ID_REFUSALS: [&str; 2] = ["is registered with storage", REMOVED];
 /// A part of the error of a node that an operator has removed.
 pub(crate) const REMOVED: &str = "was removed from the cluster";

@@ -45,16 +45,16 @@ pub struct HistoryHolds {
     pub holds: Vec<HistoryHold>,
     #[prost(uint64, tag = "6")]
     last_serial: u64,
-    /// The rest of the pause of automatic compaction after a group recovery, from format level 13. It ages like a hold.
+    /// The rest of the pause of automatic compaction after a group recovery. It ages like a hold.
     #[prost(message, optional, tag = "7")]
     pub pause: Option<HoldCheckpoint>,
     /// Sorted by their ends. Ranges can overlap.
     #[prost(message, repeated, tag = "8")]
     skips: Vec<SkippedRevisions>,
-    /// The revision at which the last full restore began, from format level 13. No undo returns to an earlier one.
+    /// The revision at which the last full restore began. No undo returns to an earlier one.
     #[prost(uint64, tag = "9")]
     pub restored_at: u64,
-    /// The samples of the retention clock, oldest first, from format level 14.
+    /// The samples of the retention clock, oldest first.
     #[prost(message, repeated, tag = "10")]
     ages: Vec<AgeSample>,
 }

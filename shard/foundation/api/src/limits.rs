@@ -6,7 +6,7 @@ use std::time::Duration;
 pub const KEY_BYTES_MAX: usize = 4 << 10;
 /// The maximum size of a value: the most that an etcd put can carry within [`REQUEST_BYTES_MAX`].
 pub const VALUE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 8;
-/// The maximum size of a znode's data from format level 10 on. It covers the `jute.maxbuffer` that Solr recommends.
+/// The maximum size of a znode's data. It covers the `jute.maxbuffer` that Solr recommends.
 pub const ZNODE_BYTES_MAX: usize = 10 << 20;
 /// The maximum size of a content type.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 256;

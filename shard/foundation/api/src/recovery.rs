@@ -1,5 +1,5 @@
 //! The messages of a group recovery (protocols.md §13). A router sends them to single nodes, because the groups that
-//! they concern have no leader. All of them require format level 8. Tags must never change.
+//! they concern have no leader. Tags must never change.
 
 use bytes::Bytes;
 pub use caucus_lineage::{ForkKind, Lineage};
@@ -14,7 +14,7 @@ pub struct RecoveryRequest {
     /// The step.
     #[prost(oneof = "RecoveryStep", tags = "2, 3, 4, 5, 6, 7, 20, 40, 41")]
     pub step: Option<RecoveryStep>,
-    /// From format level 13: the generation that the step's recovery starts.
+    /// The generation that the step's recovery starts.
     #[prost(message, optional, tag = "21")]
     pub lineage: Option<Lineage>,
 }
@@ -33,13 +33,13 @@ pub enum RecoveryStep {
     /// Requests a [`NodeSurvey`], with the cluster map if that is newer than this epoch.
     #[prost(uint64, tag = "2")]
     Inspect(u64),
-    /// Durably records that the node survives into a new generation. Requires format level 13.
+    /// Durably records that the node survives into a new generation.
     #[prost(message, tag = "20")]
     PrepareGeneration(Lineage),
     /// Durably fences the lost nodes.
     #[prost(message, tag = "3")]
     Fence(LostNodes),
-    /// Makes the node set a replica aside when it leaves its group, instead of deleting it. Requires format level 13.
+    /// Makes the node set a replica aside when it leaves its group, instead of deleting it.
     #[prost(message, tag = "40")]
     Protect(GroupMember),
     /// Makes the survivor of a data group commit and apply its whole log.
@@ -54,7 +54,7 @@ pub enum RecoveryStep {
     /// Makes a survivor the only member of its group.
     #[prost(message, tag = "7")]
     Resume(ForcedReplica),
-    /// Deletes the data that the node has set aside, at an operator's request. Requires format level 13.
+    /// Deletes the data that the node has set aside, at an operator's request.
     #[prost(message, tag = "41")]
     DiscardSetAside(()),
 }
@@ -65,7 +65,7 @@ pub struct LostNodes {
     /// The node IDs.
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: Vec<u32>,
-    /// From format level 13: the prepared generation that the node enters, which also fences unknown nodes.
+    /// The prepared generation that the node enters, which also fences unknown nodes.
     #[prost(message, optional, tag = "2")]
     pub lineage: Option<Lineage>,
 }
@@ -199,10 +199,10 @@ pub struct NodeSurvey {
     /// The running replicas.
     #[prost(message, repeated, tag = "6")]
     pub replicas: Vec<ReplicaSurvey>,
-    /// The replicas that have data on the node, but are stopped or disputed. The router uses them from format level 13.
+    /// The replicas that have data on the node, but are stopped or disputed. The router uses them.
     #[prost(message, repeated, tag = "40")]
     pub doubtful: Vec<DoubtfulReplica>,
-    /// The newest record of follower mode on the node. Releases up to 0.4.0 omit it.
+    /// The newest record of follower mode on the node.
     #[prost(message, optional, tag = "57")]
     pub following: Option<FollowerPosition>,
     /// The peer addresses that connected members have announced and the node's map lacks. The router adds the address at
@@ -298,7 +298,7 @@ pub struct DataSurvey {
     /// For a group without an item in `partners`, no transaction has committed above this revision.
     #[prost(uint64, tag = "8")]
     pub commits_known_above: u64,
-    /// The routing rules. Releases up to 0.4.0 omit this field and the next three.
+    /// The routing rules.
     #[prost(message, optional, tag = "20")]
     pub rules: Option<caucus_ring::wire::Rules>,
     /// The part of `owned` that is closed for a change of the routing rules.

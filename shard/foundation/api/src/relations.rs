@@ -1,5 +1,5 @@
-//! The state that a data group shares with the catalog and with other groups (protocols.md §13). The request requires
-//! format level 13. Tags must never change.
+//! The state that a data group shares with the catalog and with other groups (protocols.md §13).
+//! Tags must never change.
 
 use bytes::Bytes;
 use prost::Message;

@@ -13,7 +13,7 @@ pub fn of_record(bytes: usize) -> u64 {
 }
 
 impl Reply {
-    /// Returns the reported cost. Earlier releases and stored results report none, so their size counts instead.
+    /// Returns the reported cost. Stored results report none, so their size counts instead.
     pub fn scan_cost(&self) -> u64 {
         match (self.scanned_bytes, &self.body) {
             (0, Some(body)) => body.encoded_len() as u64,

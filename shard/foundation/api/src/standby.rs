@@ -21,7 +21,7 @@ pub const OTHER_SOURCE: &str = "the source is another cluster or has been restor
 pub const RESTORED_SOURCE: &str = "the source has been restored";
 /// The start of the problem of a follower whose source is itself cut off from the primary.
 pub const STALE_SOURCE: &str = "the source receives no writes";
-/// The reason for which a primary serves no standby for a time. Release 0.4.0 sends this text.
+/// The reason for which a primary serves no standby for a time.
 pub const SOURCE_RESTORES: &str = "a restore or import is unfinished in the source";
 
 /// The home vnode of an idempotency record from a cluster that routes keys differently. Every group stores such a record,
@@ -52,7 +52,7 @@ pub struct PrimaryHead {
     /// The conditions that prevent a planned promotion of the asking standby, each with its remedy.
     #[prost(string, repeated, tag = "6")]
     pub blockers: Vec<String>,
-    /// The encoded `caucus_follow::SourceStanding`; empty below format level 13.
+    /// The encoded `caucus_follow::SourceStanding`.
     #[prost(bytes = "vec", tag = "7")]
     pub standing: Vec<u8>,
 }
@@ -86,7 +86,7 @@ pub struct PrimaryAccounts {
     pub metadata: Option<ClusterMetadata>,
 }
 
-/// The location and the naming of a primary's idempotency records. The message is empty below format level 13.
+/// The location and the naming of a primary's idempotency records.
 #[derive(Clone, PartialEq, Message)]
 pub struct PrimaryRequests {
     /// The groups that own keys.
@@ -123,7 +123,7 @@ pub struct ChangeFrame {
     /// Set in the last frame of a stream that cannot continue.
     #[prost(message, optional, tag = "3")]
     pub failure: Option<ChangeFailure>,
-    /// The gaps in the changes that follow. Only a source with format level 13 has any.
+    /// The gaps in the changes that follow.
     #[prost(message, repeated, tag = "4")]
     pub gaps: Vec<EventGap>,
 }

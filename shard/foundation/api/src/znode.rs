@@ -16,7 +16,7 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 
-use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX, ZNODE_BYTES_MAX};
+use crate::limits::KEY_BYTES_MAX;
 use crate::shard::{Directory, Item, Record, Znode, ZnodeAcl, ZnodeId, ZnodeStep};
 use crate::{ZnodeKind, ZnodeStepKind};
 
@@ -29,9 +29,6 @@ const TOP: &[u8] = b"\0/root";
 const DUE: &[u8] = b"\0/due";
 /// The key suffix of a tree's journal record.
 const JOURNAL: &[u8] = b"\0/journal";
-
-/// The error message while the cluster's format level does not support znodes.
-pub const TOO_OLD: &str = "the cluster's format level does not support the ZooKeeper protocol: upgrade all nodes, then run `caucus cluster upgrade`";
 
 /// Znode permission bits, with ZooKeeper's values.
 pub mod permission {
@@ -106,14 +103,6 @@ pub fn journal(root: &[u8]) -> Bytes {
 /// Returns whether a key is the journal record of a tree.
 pub fn is_journal(key: &[u8]) -> bool {
     root_of(key).is_some_and(|root| &key[root.len()..] == JOURNAL)
-}
-
-/// Returns the maximum size of a znode's data, depending on whether the cluster has reached format level 10.
-pub const fn data_bytes_max(supports_large_znodes: bool) -> usize {
-    match supports_large_znodes {
-        true => ZNODE_BYTES_MAX,
-        false => VALUE_BYTES_MAX,
-    }
 }
 
 /// Returns the length of the longest path whose keys, including its index key, are within the key size limit.
@@ -247,7 +236,7 @@ pub fn stat_fields(record: &Record) -> Record {
     }
 }
 
-/// Clears the importer of a record. It identifies a user in only one cluster, and replicas below format level 13 may drop it.
+/// Clears the importer of a record, which identifies a user in only one cluster.
 pub fn clear_importer(record: &mut Record) {
     if let Some(znode) = &mut record.znode {
         znode.importer = 0;

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_sync::atomic::{AtomicBool, Ordering};
 use prost::Message;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
@@ -58,6 +59,7 @@ pub(crate) struct PeerDialer {
     pub(crate) hello: Hello,
     /// Set later than the other fields of the hello.
     pub(crate) cluster_id: OnceLock<Bytes>,
+    pub(crate) accepts_previous_release: AtomicBool,
     pub(crate) fence: Fence,
     pub(crate) recipients: Recipients,
     pub(crate) options: PeersOptions,
@@ -67,8 +69,17 @@ impl PeerDialer {
     pub(crate) fn hello(&self) -> Hello {
         self.fence.stamp(Hello {
             cluster_id: self.cluster_id.get().cloned().unwrap_or_default(),
+            oldest_version: self.oldest_version(),
             ..self.hello.clone()
         })
+    }
+
+    pub(crate) fn oldest_version(&self) -> u32 {
+        if self.accepts_previous_release.load(Ordering::Relaxed) {
+            self.hello.oldest_version
+        } else {
+            self.hello.protocol_version
+        }
     }
 
     /// Connects to `target`, directly or through a relay.

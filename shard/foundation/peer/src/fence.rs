@@ -4,7 +4,8 @@
 //! generation enters it if the recovery has prepared it on that member, and is fenced otherwise. A fenced node closes all links
 //! and opens no new ones.
 //!
-//! A hello also lists the known lost nodes. Below format level 13, recoveries start no generation, and that list is the fence.
+//! A hello also lists the known lost nodes. After a recovery by release 0.4.0 or earlier, which started no generation, that
+//! list is the fence.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock, Weak};
@@ -514,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn list_without_a_generation_keeps_the_format_of_level_12() {
+    fn list_without_a_generation_keeps_its_stored_format() {
         let (stored, fence) = ([0x0a, 2, 1, 2], Fence::default());
         fence.set_member(2);
         fence.load(FenceRecord::decode(&stored[..]).unwrap());

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use caucus_lineage::Lineage;
 
 /// The newest version of the peer protocol that this build speaks.
-pub const PROTOCOL_VERSION: u32 = 1;
-/// The oldest version of the peer protocol that this build speaks.
-const OLDEST_VERSION: u32 = 1;
+pub const PROTOCOL_VERSION: u32 = 2;
+/// The newest version of the previous release; see [`Peers::accept_previous_release`](crate::Peers::accept_previous_release).
+const PREVIOUS_VERSION: u32 = 1;
 
 /// Sent by the dialing side before anything else.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -34,7 +34,7 @@ pub struct Hello {
     /// The ID under which the sender has registered, or 0.
     #[prost(uint32, tag = "51")]
     pub member: u32,
-    /// The sender's generation; absent until a group recovery at format level 13 or above.
+    /// The sender's generation; absent until a group recovery starts one.
     #[prost(message, optional, tag = "52")]
     pub lineage: Option<Lineage>,
 }
@@ -47,7 +47,7 @@ impl Hello {
             cluster_name: cluster_name.to_owned(),
             node,
             cluster_id: Bytes::new(),
-            oldest_version: OLDEST_VERSION,
+            oldest_version: PREVIOUS_VERSION,
             ..Hello::default()
         }
     }
@@ -73,12 +73,20 @@ impl Hello {
         }
     }
 
+    /// Whether both sides speak one version of the protocol.
+    pub(crate) fn shares_version(&self, theirs: &Hello) -> bool {
+        let ((oldest, newest), (their_oldest, their_newest)) = (self.versions(), theirs.versions());
+        oldest <= their_newest && their_oldest <= newest
+    }
+
     /// Returns the reason to reject a link with this peer, if any.
     pub(crate) fn refusal(&self, theirs: &Hello) -> Option<String> {
-        let ((oldest, newest), (their_oldest, their_newest)) = (self.versions(), theirs.versions());
-        if their_newest < oldest || newest < their_oldest {
+        if !self.shares_version(theirs) {
+            let (oldest, newest) = self.versions();
+            let (their_oldest, their_newest) = theirs.versions();
             return Some(format!(
-                "the peer supports protocol versions {their_oldest} to {their_newest}, not {oldest} to {newest}"
+                "the peer runs another release: it supports protocol versions {their_oldest} to {their_newest}, not {oldest} \
+                 to {newest}"
             ));
         }
         if self.cluster_name != theirs.cluster_name {
@@ -122,7 +130,7 @@ mod tests {
             protocol_version: PROTOCOL_VERSION + 1,
             ..ours.clone()
         };
-        assert!(refused(&newer).contains("versions 2 to 2"));
+        assert!(refused(&newer).contains("versions 3 to 3"));
         let both = Hello {
             oldest_version: PROTOCOL_VERSION,
             ..newer

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_lineage::Lineage;
 use caucus_sync::Mutex;
+use caucus_sync::atomic::{AtomicBool, Ordering};
 use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -48,6 +49,7 @@ impl Peers {
             net,
             hello,
             cluster_id: OnceLock::new(),
+            accepts_previous_release: AtomicBool::new(true),
             fence: Fence::default(),
             recipients: Recipients::new(),
             options,
@@ -63,6 +65,13 @@ impl Peers {
     pub fn set_cluster_id(&self, id: Bytes) {
         // The id never changes, so a second call passes the same value.
         let _ = self.dialer.cluster_id.set(id);
+    }
+
+    /// Sets whether new links may use the protocol version of the previous release, as they may until the first call. Earlier
+    /// releases can share that version, and would apply a log entry of a higher format level under their own rules.
+    pub fn accept_previous_release(&self, is_accepted: bool) {
+        let accepts = &self.dialer.accepts_previous_release;
+        accepts.store(is_accepted, Ordering::Relaxed);
     }
 
     /// Sets this node's advertised address. Until the first call, this node confirms every check of the recipient.
@@ -265,9 +274,13 @@ impl Peer {
         self.make_lane(self.connect().await?)
     }
 
-    /// Returns the reason why the last handshake was rejected, such as a cluster mismatch.
+    /// Returns the reason why the last handshake was rejected, such as a cluster mismatch. A peer of another release is
+    /// only unreachable, because its upgrade may be imminent.
     pub async fn refusal(&self) -> Option<String> {
-        self.state.lock().await.lane.as_ref()?.refusal()
+        let state = self.state.lock().await;
+        let lane = state.lane.as_ref()?;
+        let is_compatible = self.dialer.hello().shares_version(lane.link.hello()?);
+        lane.refusal().filter(|_| is_compatible)
     }
 
     /// Returns the shared lane to this peer, connecting if necessary.

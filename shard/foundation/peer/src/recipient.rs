@@ -9,7 +9,7 @@
 //! The caller does not wait for the response. After a mismatch it closes the link, and its next link resolves the name again.
 //! An open link is checked again when the map changes the nodes of its address. An address outside the map is not checked.
 //!
-//! The check is a ping with a body, so an earlier release confirms it.
+//! The check is a ping with a body.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, OnceLock, Weak};

@@ -10,7 +10,7 @@
 //! other.
 //!
 //! A node that has entered a generation responds to an excluded caller with its hello, as it does on a link. The caller and the
-//! relay both act on that hello. An earlier release reads it as the reason for a failure.
+//! relay both act on that hello.
 
 use std::io;
 use std::time::Duration;

@@ -95,10 +95,13 @@ async fn serve_connection(
 }
 
 fn own_hello(cluster_name: &str, handler: &dyn Handler) -> Hello {
-    Hello {
-        cluster_id: handler.peers().map(Peers::cluster_id).unwrap_or_default(),
-        ..Hello::new(cluster_name, 0)
+    let mut hello = Hello::new(cluster_name, 0);
+    if let Some(peers) = handler.peers() {
+        hello.cluster_id = peers.cluster_id();
+        hello.protocol_version = peers.dialer.hello.protocol_version;
+        hello.oldest_version = peers.dialer.oldest_version();
     }
+    hello
 }
 
 fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: Frame) -> bool {
@@ -136,7 +139,12 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
     let ours = own_hello(cluster_name, handler);
     let refusal = ours.refusal(&theirs);
     if let Some(reason) = &refusal {
-        tracing::warn!(node = theirs.node, reason, "rejected a peer");
+        if ours.shares_version(&theirs) {
+            tracing::warn!(node = theirs.node, reason, "rejected a peer");
+        } else {
+            // The nodes of an earlier release retry several times per second, which would bury the node's explanation.
+            tracing::debug!(node = theirs.node, reason, "rejected a peer");
+        }
         refuse(link, &ours);
     } else if let Some(fence) = handler.peers().map(Peers::fence) {
         fence.track(link);

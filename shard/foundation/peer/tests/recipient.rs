@@ -73,10 +73,18 @@ impl Handler for NamedNode {
     }
 }
 
-/// Starts a node. Without an advertised address, it responds to every ping as release 0.5.0 does.
+/// Starts a node. Without an advertised address, it confirms every check.
 fn start(id: u32, advertised: Option<&str>) -> Arc<NamedNode> {
-    let net = Arc::<NameService>::default();
-    let peers = Peers::new(net, Hello::new("test", id), PeersOptions::default());
+    start_with(Hello::new("test", id), advertised)
+}
+
+fn start_with(hello: Hello, advertised: Option<&str>) -> Arc<NamedNode> {
+    let id = hello.node;
+    let peers = Peers::new(
+        Arc::<NameService>::default(),
+        hello,
+        PeersOptions::default(),
+    );
     if let Some(addr) = advertised {
         peers.set_own_addr(addr);
     }
@@ -115,6 +123,29 @@ async fn call(peers: &Peers, addr: &str) -> Result<Bytes, CallError> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_previous_release_is_unreachable_in_both_directions_unless_accepted() {
+    let previous = Hello {
+        protocol_version: 1,
+        oldest_version: 1,
+        ..Hello::new("test", 1)
+    };
+    for is_accepted in [true, false] {
+        let node = start(2, Some("two"));
+        node.peers.accept_previous_release(is_accepted);
+        let (names, _) = caller(&node);
+        let old = Peers::new(names, previous.clone(), PeersOptions::default());
+        assert_eq!(call(&old, "two").await.is_ok(), is_accepted);
+
+        let old_node = start_with(previous.clone(), None);
+        let (_, new) = caller(&old_node);
+        new.accept_previous_release(is_accepted);
+        assert_eq!(call(&new, "two").await.is_ok(), is_accepted);
+        // A refusal would stop a node that waits for the upgrade of the others.
+        assert_eq!(new.peer("two").refusal().await, None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_name_is_resolved_again_until_it_leads_to_its_node() {
     for (id, found) in [(3, "node 3, which advertises three"), (0, "a joining node")] {
         let (right, wrong) = (start(2, Some("two")), start(id, Some("three")));
@@ -143,7 +174,6 @@ async fn links_that_predate_the_map_are_checked_when_it_arrives() {
         let peer = peers.peer("two");
         let lane = peer.lane().await.unwrap();
         let link = peer.open(node.clone()).await.unwrap();
-        // A caller below format level 14 behaves in the same way.
         assert_eq!(call(&peers, "two").await.unwrap(), id.to_string());
         peers.set_recipients(map());
         let late = lane.request(Service::Shard, Bytes::new()).unwrap().await;

@@ -104,4 +104,13 @@ impl FormatLevel {
     pub const fn number(self) -> u32 {
         self as u32
     }
+
+    /// The release that has introduced the level.
+    pub const fn release(self) -> &'static str {
+        match self {
+            FormatLevel::Release0_6 => "0.6.0",
+            FormatLevel::Release0_7 => "0.7.0",
+            _ => "",
+        }
+    }
 }

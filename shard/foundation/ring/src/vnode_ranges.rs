@@ -165,8 +165,7 @@ impl VnodeRanges {
         self.vnodes.is_subset(&other.vnodes) && shared.all(covers)
     }
 
-    /// Encodes the set. A set of whole vnodes has the encoding of a [`VnodeSet`]. Any other set requires format level 9,
-    /// and earlier releases reject it. The format must never change:
+    /// Encodes the set. A set of whole vnodes has the encoding of a [`VnodeSet`]. The format must never change:
     ///
     /// ```text
     /// ff ff | length, packed vnodes | for each partial vnode: vnode, number of bounds | for each bound: length, key

@@ -198,7 +198,7 @@ impl Checker {
         }
     }
 
-    /// A voter that does not respond, or runs an earlier release, counts as absent.
+    /// A voter that does not respond counts as absent.
     async fn call(&self, voter: &CheckedVoter, request: ConsistencyRequest) -> ConsistencyResponse {
         let limit = match request.step() == Step::Hash || request.is_outvoted {
             true => STEP_TIMEOUT,

@@ -10,7 +10,7 @@ use caucus_engine::Error;
 use caucus_engine::keys::StorageId;
 use caucus_metrics::BackgroundTask;
 use caucus_raft::{Checkpoint, Group, ProtectionCause, run_blocking};
-use caucus_ring::{FormatLevel, GroupId};
+use caucus_ring::GroupId;
 use caucus_shard::StateDigest;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
@@ -174,7 +174,7 @@ impl Checker {
         Ok(job)
     }
 
-    /// Protects the replicas whose stored mismatch predates format level 13, or whose protection has failed.
+    /// Protects the replicas whose mismatch an earlier release has stored, or whose protection has failed.
     pub(super) async fn protect_disputed(&self) {
         for replica in self.context.host.groups() {
             let has_mismatch = lock(&self.history).has_mismatch(replica.id());
@@ -186,10 +186,6 @@ impl Checker {
 
     /// Keeps the data of a replica from deletion for as long as its group has a mismatch.
     async fn set_disputed(&self, replica: &Group, is_disputed: bool) {
-        let map = self.maps.current();
-        if !map.is_some_and(|map| map.pending().supports(FormatLevel::Release0_5)) {
-            return;
-        }
         let (host, id) = (&self.context.host, (replica.id(), replica.replica()));
         if let Err(error) = host
             .protect(id, ProtectionCause::Dispute, is_disputed)

@@ -65,8 +65,8 @@ impl RunningNode {
         let cluster_id = self.context.peers.cluster_id();
         let map = self.context.last_known.map();
         let map = map.filter(|map| map.cluster_id().0[..] == cluster_id[..]);
-        // Below this level, an earlier release may have run since, without updating the stored map and accounts.
-        map.filter(|map| map.pending().supports(FormatLevel::Recovery))
+        // An older cluster serves nothing until a quorum has raised its level.
+        map.filter(|map| map.pending().supports(FormatLevel::FLOOR))
     }
 
     /// Returns the error if the cluster has refused this node after it began to serve.

@@ -127,7 +127,7 @@ fn log_reveals_the_transactions_of_an_earlier_release() {
     assert!(report.warnings[0].contains("between the revisions 2 and 70 cannot be verified"));
 }
 
-/// Up to format level 4, the coordinator prepares first and decides in a separate entry.
+/// In the logs of the first releases, the coordinator prepares first and decides in a separate entry.
 #[test]
 fn prepared_coordinator_follows_a_committed_participant() {
     let (mut disks, txn) = (cluster(), transfer(50, [1, 2]));

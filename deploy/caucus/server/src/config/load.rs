@@ -59,8 +59,8 @@ impl Layers {
         let source_name = path.display().to_string();
         let bytes = std::fs::read(path)
             .map_err(|cause| Error(format!("cannot read configuration {source_name}: {cause}")))?;
-        let text = text::decode(&bytes)
-            .map_err(|(line, wrong)| Error::new(&source_name, format!("line {line}: {wrong}")))?;
+        let text = text::decode(&bytes, None);
+        let text = text.map_err(|error| Error::new(&source_name, error.to_string()))?;
         let table = text.parse::<Table>();
         let table =
             table.map_err(|error| Error::new(&source_name, syntax_message(&error, &text)))?;

@@ -459,10 +459,7 @@ impl BackupSource for LocalCluster {
         let deadline = Instant::now() + self.0.options().timeout;
         async move {
             let times = self.0.time_marks(query, deadline).await;
-            Ok(times
-                .map_err(|error| error.to_string())?
-                .unwrap_or_default()
-                .marks)
+            Ok(times.map_err(|error| error.to_string())?.marks)
         }
         .boxed()
     }
@@ -476,11 +473,7 @@ impl BackupSource for LocalCluster {
                 revision: request.revision.map(Revision),
                 after: request.after.map(Revision),
                 from: request.from,
-                // Until the upgrade is finalized, a node of an earlier release may have to list this destination.
-                format: match self.0.supports_full_restore() {
-                    true => caucus_api::backup::FORMAT,
-                    false => 1,
-                },
+                format: caucus_api::backup::FORMAT,
             };
             let map = self.1.map();
             let (revision, entries) = self.0.contents(wanted, deadline).await.map_err(refused)?;

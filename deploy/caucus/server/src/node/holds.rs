@@ -91,10 +91,7 @@ pub(super) async fn release_backup_hold(router: &Router, node: NodeId) {
     loop {
         sleep(LEADER_CHECK_EVERY).await;
         let facts = router.placement_facts();
-        if facts.leader == u64::from(node.0)
-            && released_in != Some(facts.term)
-            && router.supports_holds()
-        {
+        if facts.leader == u64::from(node.0) && released_in != Some(facts.term) {
             let release = HoldCommand::Release(BACKUP_HOLD.to_owned());
             let released = router.change_holds(release, Instant::now() + TIMEOUT).await;
             let released = released.inspect_err(|error| BackgroundTask::Backup.retries(error));

@@ -157,6 +157,7 @@ pub(crate) async fn run(
         engine: engine.clone(),
         marks: storage::marks(&config),
         cluster_id: data_dir.cluster_id().map(Into::into),
+        format_level: data_dir.level(),
         storage_id: data_dir.storage_id().into(),
         net: peer_tls::net(&config.tls, peer_net(&config))?,
         hooks: hooks(&schedule, rejoin, &peer_acceptor, &probes, commit),

@@ -47,10 +47,10 @@ pub struct ClusterMetadata {
     /// The amount by which earlier restores have advanced all sequences. A sequence applies it at its next allocation.
     #[prost(uint64, tag = "9")]
     pub sequence_offset: u64,
-    /// The split and pinned directories; `None` if the source is below format level 9. Earlier releases ignore the field.
+    /// The split and pinned directories; absent in the backups of earlier releases.
     #[prost(message, optional, tag = "10")]
     pub splits: Option<SavedSplits>,
-    /// The lineage of the data; `None` if the source is below format level 13. Earlier releases ignore the field.
+    /// The lineage of the data; absent in the backups of earlier releases.
     #[prost(message, optional, tag = "11")]
     pub lineage: Option<SavedLineage>,
 }
@@ -136,7 +136,7 @@ impl ClusterMetadata {
     #[must_use]
     pub fn with_splits(self, map: &ClusterMap) -> ClusterMetadata {
         ClusterMetadata {
-            splits: SavedSplits::of(map),
+            splits: Some(SavedSplits::of(map)),
             ..self
         }
     }
@@ -144,8 +144,7 @@ impl ClusterMetadata {
     /// Adds the lineage of a cluster.
     #[must_use]
     pub fn with_lineage(self, accounts: &Accounts, map: &ClusterMap) -> ClusterMetadata {
-        let has_level = map.pending().supports(caucus_ring::FormatLevel::Release0_5);
-        let lineage = has_level.then(|| SavedLineage {
+        let lineage = Some(SavedLineage {
             cluster: map.cluster_id().short(),
             forks: accounts.following().facts().lineage,
         });
@@ -221,13 +220,17 @@ impl MetadataReader {
 
 #[cfg(test)]
 mod tests {
-    use caucus_accounts::{Access, Change, Permission, ROOT, RoleFormat};
+    use caucus_accounts::{Access, AccountRules, Change, Permission, ROOT};
     use caucus_ring::{Rule, RuleEntry};
     use data_encoding::HEXLOWER;
 
     use super::*;
 
     fn cluster() -> (Accounts, Rules) {
+        let rules = AccountRules {
+            records_privileges: false,
+            ..AccountRules::CURRENT
+        };
         let mut accounts = Accounts::default();
         let root = UserSpec {
             name: ROOT.to_owned(),
@@ -246,7 +249,7 @@ mod tests {
             }),
             Change::EnableAuth("secret".into()),
         ] {
-            accounts.apply_in(RoleFormat::Legacy, change).unwrap();
+            accounts.apply_under(rules, change).unwrap();
         }
         let rule = RuleEntry {
             prefix: b"/k/".to_vec(),

@@ -2,7 +2,7 @@
 //! of any size.
 
 use bytes::Bytes;
-use caucus_ring::{ClusterMap, FormatLevel, GroupId, SplitDirectory, SplitMode};
+use caucus_ring::{ClusterMap, GroupId, SplitDirectory, SplitMode};
 use prost::{Enumeration, Message};
 
 /// The split and pinned directories of a cluster.
@@ -43,15 +43,14 @@ pub enum SavedMode {
 }
 
 impl SavedSplits {
-    /// Extracts the splits of a map; `None` below format level 9.
-    pub fn of(map: &ClusterMap) -> Option<SavedSplits> {
+    /// Extracts the splits of a map.
+    pub fn of(map: &ClusterMap) -> SavedSplits {
         let directories = map.splits().directories.iter();
         let saved = directories.filter_map(|one| SavedDirectory::of(one, map.owner(one.vnode)));
-        let is_supported = map.pending().supports(FormatLevel::Splits);
-        is_supported.then(|| SavedSplits {
+        SavedSplits {
             is_auto: map.splits().is_auto,
             directories: saved.collect(),
-        })
+        }
     }
 
     /// Returns the part that operators have decided, which excludes the directories that the planner has split.

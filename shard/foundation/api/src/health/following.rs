@@ -61,7 +61,7 @@ impl FollowerHealth {
 
     /// Returns the kind, the subject and the remedy for a cluster that neither accepts nor copies writes.
     fn outdated(&self) -> Option<(Kind, &'static str, &'static str)> {
-        // Below format level 13, only the reason for the stop records a divergence.
+        // Release 0.4.0 has stored a divergence only in the reason for the stop.
         let has_diverged = !self.facts.divergence_reason.is_empty()
             || self.facts.problem.starts_with(OTHER_SOURCE)
             || self.facts.problem.starts_with(RESTORED_SOURCE);

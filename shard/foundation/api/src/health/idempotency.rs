@@ -8,7 +8,7 @@ use crate::placement::IdempotencyLimit;
 impl IdempotencyLimit {
     /// The remedy for a limit that is too low.
     pub const ADVICE: &str = "remove `idempotency.keys_max` from the configuration, and restart the nodes one at a time; \
-                              from format level 14, only disk space then limits the records";
+                              only disk space then limits the records";
     /// A group is nearly full from this share of the limit.
     pub const NEARLY_FULL_PERCENT: u64 = 80;
 

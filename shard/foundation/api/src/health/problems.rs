@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_ring::{FormatLevel, Group, GroupId, Node, NodeId};
+use caucus_ring::{Group, GroupId, Node, NodeId};
 
 use super::view::{Liveness, View, quorum};
 use super::{Access, HealthProblem, Kind, Status, listed};
@@ -187,12 +187,9 @@ impl View<'_> {
     }
 
     /// Whether a node may still be about to start its replica of a group. A node reports from its start, but needs the map for
-    /// its data replicas, and starts them one at a time. Below level 14, a report does not distinguish a failed start.
-    fn is_starting(&self, about: &NodeStatus, group: &Group) -> bool {
-        about.catching_up
-            && !about.has_failed_start
-            && group.id != GroupId::PLACEMENT
-            && self.map.pending().supports(FormatLevel::Release0_6)
+    /// its data replicas, and starts them one at a time.
+    fn is_starting(about: &NodeStatus, group: &Group) -> bool {
+        about.catching_up && !about.has_failed_start && group.id != GroupId::PLACEMENT
     }
 
     /// One problem for each cause, however many replicas it affects.
@@ -206,7 +203,7 @@ impl View<'_> {
             let report = self.replica(group, replica);
             let cause = match report {
                 Some(report) => Some(&*report.stopped).filter(|cause| !cause.is_empty()),
-                None if self.is_starting(about, group) => continue,
+                None if Self::is_starting(about, group) => continue,
                 None => (replica.role.votes() && !about.leaving).then_some("not running"),
             };
             let leader = self.leader(group);

@@ -1,7 +1,7 @@
 //! The repair of corrupt replicas and stores. The placement leader's decision and the operator's advice come from the same
 //! functions, so they cannot disagree.
 
-use caucus_ring::{FormatLevel, Group, GroupId, NodeId, ReplicaId};
+use caucus_ring::{Group, GroupId, NodeId, ReplicaId};
 
 use super::view::View;
 use super::{HealthProblem, HealthWarning, Kind, Status, listed};
@@ -46,9 +46,7 @@ impl<'a> View<'a> {
         let is_exhausted =
             |group: GroupId| rebuilds.is_some_and(|r| r.exhausted.contains(&group.0));
         let obstacle = self.about(node).map_or("", |about| &about.rejoin_obstacle);
-        let reason = if !pending.supports(FormatLevel::Recovery) {
-            "the upgrade is not finalized (`caucus cluster upgrade`)"
-        } else if !rebuilds.is_some_and(|rebuilds| rebuilds.is_automatic) {
+        let reason = if !rebuilds.is_some_and(|rebuilds| rebuilds.is_automatic) {
             "`balance.auto_rebuild` is off"
         } else if self.is_disputed(node, group) {
             "the replicas differ, and this one may be the correct one"

@@ -126,7 +126,7 @@ impl<'a> View<'a> {
         let report = self.replica(group, replica);
         let is_in_sync = match (self.leader(group), report.and_then(|r| r.contact.as_ref())) {
             (Some((_, leader)), _) => !leader.out_of_sync.contains(&replica.id.0),
-            // A leader of an earlier release does not report on its followers.
+            // The report of a new leader may not have arrived yet.
             (None, contact) => {
                 let lag = self.lag(group, replica);
                 contact.is_none_or(|c| c.has_leader) && lag.is_some_and(|lag| lag <= BEHIND_ENTRIES)

@@ -208,23 +208,21 @@ const FAULTS: [(Fault, Kind, &str, &str); 12] = [
 
 #[test]
 fn a_starting_node_has_stopped_replicas_only_after_a_failure() {
-    let kinds = |level, change: fn(&mut NodeStatus)| {
-        let (mut content, mut reports) = (content(3), Reports::healthy(3));
-        content.pending.level = level;
+    let kinds = |change: fn(&mut NodeStatus)| {
+        let mut reports = Reports::healthy(3);
         reports.about(3).catching_up = true;
         reports.about(3).replicas.truncate(1);
         change(reports.about(3));
-        let map = ClusterMap::new(content).expect("a valid map");
+        let map = map(3);
         let view = View::new(&map, Some(&reports.0));
         assert!(!view.reasons_not_to_stop(NodeId(2), 500).is_empty());
         Vec::from_iter(view.problems().iter().map(|it| it.kind))
     };
     let both = [Kind::NodeCatchingUp, Kind::ReplicaStopped];
-    assert_eq!(kinds(14, |_| ()), both[..1]);
-    assert_eq!(kinds(14, |it| it.has_failed_start = true), both);
-    assert_eq!(kinds(14, |it| it.replicas.clear()), both);
-    assert_eq!(kinds(14, |it| it.catching_up = false), both[1..]);
-    assert_eq!(kinds(13, |_| ()), both);
+    assert_eq!(kinds(|_| ()), both[..1]);
+    assert_eq!(kinds(|it| it.has_failed_start = true), both);
+    assert_eq!(kinds(|it| it.replicas.clear()), both);
+    assert_eq!(kinds(|it| it.catching_up = false), both[1..]);
 }
 
 #[test]

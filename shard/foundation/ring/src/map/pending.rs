@@ -32,7 +32,7 @@ pub struct PendingChanges {
     pub next_replica: ReplicaId,
     /// Like `next_replica`, for groups.
     pub next_group: GroupId,
-    /// Set only in a map, from format level 12 on: the replication factor.
+    /// Set only in a map: the replication factor.
     pub replication: Option<u32>,
     /// The groups that have not yet followed the last change of the replication factor.
     pub resizing: BTreeSet<GroupId>,

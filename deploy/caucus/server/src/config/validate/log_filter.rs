@@ -20,34 +20,10 @@ const CRATES: [&str; 11] = [
     "tower",
 ];
 
-/// The targets of earlier releases, which existing configurations may name, and the targets that replace them.
-const FORMER_TARGETS: [(&str, &str); 11] = [
-    ("caucus::", "caucus_server::"),
-    ("caucus_frontend", "caucus_access"),
-    ("caucus_frontend", "caucus_recipes"),
-    ("caucus_frontend", "caucus_http"),
-    ("caucus_frontend", "caucus_etcd_server"),
-    ("caucus_frontend", "caucus_zookeeper_server"),
-    ("caucus_frontend::access", "caucus_access"),
-    ("caucus_frontend::recipes", "caucus_recipes"),
-    ("caucus_frontend::http", "caucus_http"),
-    ("caucus_frontend::etcd", "caucus_etcd_server"),
-    ("caucus_frontend::zookeeper", "caucus_zookeeper_server"),
-];
-
 impl LogConfig {
     /// Returns the filter without spaces around its directives, which the library would treat as part of a name.
     pub(crate) fn normalized_filter(&self) -> String {
-        let mut directives = Vec::new();
-        for (former, current) in FORMER_TARGETS {
-            let rests = self.directives().filter_map(|it| it.strip_prefix(former));
-            // A directive for one module must not extend to the other crates.
-            let rests = rests.filter(|rest| former.contains("::") || !rest.starts_with("::"));
-            directives.extend(rests.map(|rest| format!("{current}{rest}")));
-        }
-        // The last directive for a target applies, so explicit directives take precedence.
-        directives.extend(self.directives().map(str::to_owned));
-        directives.join(",")
+        Vec::from_iter(self.directives()).join(",")
     }
 
     fn directives(&self) -> impl Iterator<Item = &str> {
@@ -93,27 +69,4 @@ impl LogConfig {
 fn is_module(target: &str) -> bool {
     let is_path = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
     target.chars().all(is_path) && CRATES.iter().any(|name| target.starts_with(name))
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::config::{LogConfig, LogFormat};
-
-    #[test]
-    fn targets_of_earlier_releases_select_their_successors() {
-        let added = |filter: &str| {
-            let log = LogConfig {
-                filter: filter.to_owned(),
-                format: LogFormat::Text,
-                slow_request_ms: 0,
-            };
-            let normalized = log.normalized_filter();
-            let derived = normalized.strip_suffix(filter);
-            derived.expect("explicit directives come last").to_owned()
-        };
-        assert_eq!(added("info,caucus_raft=debug"), "");
-        assert_eq!(added("caucus::node=off"), "caucus_server::node=off,");
-        assert_eq!(added("caucus_frontend::http=debug"), "caucus_http=debug,");
-        assert_eq!(added("caucus_frontend=warn").matches("=warn").count(), 5);
-    }
 }

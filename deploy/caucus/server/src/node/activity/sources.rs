@@ -57,13 +57,14 @@ impl ActivitySources for ProcessSources {
     ) -> BoxFuture<'_, Result<Bytes, MissingReason>> {
         Box::pin(async move {
             match self.channel.call(node, request, timeout).await {
-                Ok(Some(response)) if response.is_empty() => Err(MissingReason::Busy),
-                Ok(Some(response)) => Ok(response),
-                Ok(None) | Err(CallError::Malformed { .. }) => Err(MissingReason::Unsupported),
+                Ok(response) if response.is_empty() => Err(MissingReason::Busy),
+                Ok(response) => Ok(response),
                 Err(CallError::Timeout { .. }) => Err(MissingReason::Timeout),
-                Err(CallError::Unreachable { .. } | CallError::Broken { .. }) => {
-                    Err(MissingReason::Unreachable)
-                }
+                Err(
+                    CallError::Unreachable { .. }
+                    | CallError::Broken { .. }
+                    | CallError::Malformed { .. },
+                ) => Err(MissingReason::Unreachable),
             }
         })
     }

@@ -1,16 +1,8 @@
 //! Tests of the decision to repair corrupt data, and of the matching advice.
 
-use caucus_ring::FormatLevel;
-
 use super::*;
 use crate::health::Repair;
 use crate::placement::Rebuilds;
-
-fn upgraded(nodes: u32) -> ClusterMap {
-    let mut content = map(nodes).content().clone();
-    content.pending.level = FormatLevel::Recovery.number();
-    ClusterMap::new(content).expect("a valid map")
-}
 
 /// The last node's replica of the data group is quarantined.
 fn quarantined(nodes: u32) -> Reports {
@@ -48,7 +40,7 @@ fn a_corrupt_replica_is_rebuilt_only_from_a_healthy_quorum() {
         (|r| r.replica(2).stopped = "too".into(), "stopped replica"),
         (|r| r.about(3).corruption = "7.sst".into(), "store aside"),
     ];
-    let map = upgraded(3);
+    let map = map(3);
     for (change, expected) in cases {
         let mut reports = quarantined(3);
         change(&mut reports);
@@ -61,8 +53,8 @@ fn a_corrupt_replica_is_rebuilt_only_from_a_healthy_quorum() {
 }
 
 #[test]
-fn nothing_is_rebuilt_without_a_spare_voter_or_before_the_upgrade() {
-    for (map, nodes) in [(upgraded(1), 1), (upgraded(2), 2), (map(3), 3)] {
+fn nothing_is_rebuilt_without_a_spare_voter() {
+    for (map, nodes) in [(map(1), 1), (map(2), 2)] {
         let reports = quarantined(nodes);
         let view = View::new(&map, Some(&reports.0));
         assert_eq!(view.replicas_to_rebuild(), [], "{nodes} nodes");
@@ -72,7 +64,7 @@ fn nothing_is_rebuilt_without_a_spare_voter_or_before_the_upgrade() {
 
 #[test]
 fn a_store_is_set_aside_only_if_every_group_can_spare_the_node() {
-    let (map, mut reports) = (upgraded(3), quarantined(3));
+    let (map, mut reports) = (map(3), quarantined(3));
     let repair = |reports: &Reports| View::new(&map, Some(&reports.0)).repair(NodeId(3), None);
     reports.about(3).corruption = "7.sst".to_owned();
     assert_eq!(repair(&reports), Repair::Automatic);
@@ -97,7 +89,7 @@ fn the_cluster_is_degraded_during_a_rebuild() {
 
 #[test]
 fn the_last_copy_of_lost_writes_is_reported_and_never_repaired() {
-    let (map, mut reports) = (upgraded(3), quarantined(3));
+    let (map, mut reports) = (map(3), quarantined(3));
     reports.about(3).contradicted_groups = vec![GROUP.0];
     let view = View::new(&map, Some(&reports.0));
     assert_eq!(view.replicas_to_rebuild(), []);
@@ -117,7 +109,7 @@ fn the_last_copy_of_lost_writes_is_reported_and_never_repaired() {
 
 #[test]
 fn a_replica_of_a_disputed_group_is_not_rebuilt_automatically() {
-    let (map, mut reports) = (upgraded(3), quarantined(3));
+    let (map, mut reports) = (map(3), quarantined(3));
     reports.about(1).mismatches = vec![crate::placement::ConsistencyCheck {
         group: GROUP.0,
         ..Default::default()
@@ -129,7 +121,7 @@ fn a_replica_of_a_disputed_group_is_not_rebuilt_automatically() {
 
 #[test]
 fn lost_writes_are_reported_with_the_size_of_the_kept_data() {
-    let (map, mut reports) = (upgraded(3), quarantined(3));
+    let (map, mut reports) = (map(3), quarantined(3));
     reports.about(3).contradicted_groups = vec![GROUP.0];
     reports.about(3).set_aside_bytes = 3 << 20;
     let problems = View::new(&map, Some(&reports.0)).problems();
@@ -139,7 +131,7 @@ fn lost_writes_are_reported_with_the_size_of_the_kept_data() {
 
 #[test]
 fn data_that_is_set_aside_is_a_warning_with_its_size() {
-    let (map, mut reports) = (upgraded(3), Reports::healthy(3));
+    let (map, mut reports) = (map(3), Reports::healthy(3));
     reports.about(2).set_aside_groups = vec![GROUP.0];
     reports.about(2).set_aside_bytes = 3 << 20;
     let view = View::new(&map, Some(&reports.0));
@@ -150,7 +142,7 @@ fn data_that_is_set_aside_is_a_warning_with_its_size() {
 
 #[test]
 fn a_replica_with_recent_read_errors_supports_no_rebuild() {
-    let (map, mut reports) = (upgraded(3), quarantined(3));
+    let (map, mut reports) = (map(3), quarantined(3));
     reports.replica(2).has_read_errors = true;
     let view = View::new(&map, Some(&reports.0));
     let reason = "group 1 would have no quorum: node 2 has read errors".to_owned();

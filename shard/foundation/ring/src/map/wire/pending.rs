@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{DecodeError, Move, NextRules, NodeReplacement, WireReplicaChange, unknown};
 use crate::{
-    FormatLevel, GroupId, NodeId, PendingChanges, PlannedMove, ReplicaChange, ReplicaId, Revision,
-    RulesChange, StopReservation, VnodeMove, VnodeRanges, VnodeSet,
+    GroupId, NodeId, PendingChanges, PlannedMove, ReplicaChange, ReplicaId, Revision, RulesChange,
+    StopReservation, VnodeMove, VnodeRanges, VnodeSet,
 };
 
 /// The encoding of a [`StopReservation`].
@@ -39,7 +39,7 @@ impl From<WireStop> for StopReservation {
     }
 }
 
-/// Encodes the format level of an [`PendingChanges`]. As with its other fields, the default value takes no bytes.
+/// Encodes the format level of a [`PendingChanges`]. The first level takes no bytes.
 pub fn level_number(pending: &PendingChanges) -> u32 {
     match pending.level {
         1 => 0,
@@ -199,7 +199,7 @@ pub fn pending(level: u32, changes: Vec<WireReplicaChange>, draining: Vec<u32>) 
         (GroupId(change.group), known)
     };
     PendingChanges {
-        level: level.max(FormatLevel::Initial.number()),
+        level: level.max(1),
         draining: draining.into_iter().map(NodeId).collect(),
         replicas: changes.into_iter().map(change).collect(),
         ..PendingChanges::default()

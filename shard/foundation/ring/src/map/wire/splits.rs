@@ -1,4 +1,4 @@
-//! The encoding of split directories, shared by the map and the catalog. It requires format level 9.
+//! The encoding of split directories, shared by the map and the catalog.
 
 use prost::Message;
 
