@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::catalog::{Catalog, ClusterSettings, Command, InitCluster, ScaleGroups};
 use crate::compute::ComputeQueue;
+use crate::floor;
 use crate::parts::{Bootstrap, PlacementParts, Voter};
 use crate::planner::{self, PlannerLimits};
 use crate::propose::{ProposalError, propose};
@@ -225,7 +226,7 @@ pub(crate) fn decide(
     limits: PlannerLimits,
 ) -> (Option<Command>, Vec<Decision>) {
     let command = administer(catalog, health, beginning);
-    if catalog.groups().next().is_none() {
+    if catalog.groups().next().is_none() || floor::check(catalog).is_err() {
         return (command, Vec::new());
     }
     let (change, decisions) = next_change(catalog, health, limits);
@@ -292,36 +293,61 @@ fn administer(
     health: &Health,
     beginning: &ClusterInitSettings,
 ) -> Option<Command> {
-    let usable = &health.usable;
     if !catalog.is_initialized() {
         return Some(init(beginning));
     }
+    let is_serving = floor::check(catalog).is_ok();
+    if is_serving && let Some(command) = health.timers.expired(catalog) {
+        return Some(command);
+    }
+    if catalog.groups().next().is_none() {
+        return create_groups(catalog, health, beginning);
+    }
+    // An earlier release has left this catalog, and its nodes cannot connect to this replica. The raise must not wait for
+    // reports, because an absent node could not be removed until then.
+    if !is_serving {
+        return Some(Command::RaiseLevel(FormatLevel::LATEST.number()));
+    }
+    let level = common_level(catalog, health);
+    let is_due = level > catalog.level() && health.led_for >= RAISE_LEVEL_AFTER;
+    is_due.then_some(Command::RaiseLevel(level))
+}
+
+/// Returns the next command of a new cluster: the raise of its format level, and then the creation of its first groups.
+fn create_groups(
+    catalog: &Catalog,
+    health: &Health,
+    beginning: &ClusterInitSettings,
+) -> Option<Command> {
+    let usable = &health.usable;
     let shards = catalog.nodes().filter(|record| record.node.roles.shard);
     let shards = shards.filter(|record| usable.contains(&record.node.id));
     let enough = shards.count() >= beginning.bootstrap.initial_nodes as usize;
-    let has_groups = catalog.groups().next().is_some();
-    let levels = catalog
-        .nodes()
-        .map(|record| health.levels.get(&record.node.id));
-    let level = levels.map(|level| level.map_or(0, |level| *level)).min();
-    let level = level.map_or(0, |level| level.min(FormatLevel::LATEST.number()));
-    // A new cluster has no earlier release to downgrade to.
-    let is_settled = health.led_for >= RAISE_LEVEL_AFTER;
-    if level > catalog.pending().level && (is_settled || enough && !has_groups) {
-        return Some(Command::RaiseLevel(level));
-    }
-    if let Some(command) = health.timers.expired(catalog) {
-        return Some(command);
-    }
     // A node is registered before it reports its format level. Wait for the reports, because once groups exist the
     // cluster keeps its level for a day.
     let are_known = usable.iter().all(|node| health.levels.contains_key(node));
-    if has_groups || !enough || !are_known {
+    if !enough || !are_known {
         return None;
     }
+    // A new cluster has no earlier release to downgrade to.
+    let level = common_level(catalog, health);
+    if level > catalog.level() && level >= FormatLevel::FLOOR.number() {
+        return Some(Command::RaiseLevel(level));
+    }
+    floor::check(catalog).ok()?;
     // Planning fails only if there is no node. The next registration changes the catalog and triggers a retry.
     let groups = planner::initial(catalog, usable);
     groups.ok().map(Command::CreateGroups)
+}
+
+/// Returns the highest format level that all registered nodes support, or 0 without nodes. A node that has not reported
+/// counts with the floor, because it cannot register again with less.
+fn common_level(catalog: &Catalog, health: &Health) -> u32 {
+    let levels = catalog.nodes().map(|record| {
+        let reported = health.levels.get(&record.node.id).copied();
+        reported.unwrap_or(FormatLevel::FLOOR.number())
+    });
+    levels.min().unwrap_or(0).min(FormatLevel::LATEST.number())
 }
 
 fn init(beginning: &ClusterInitSettings) -> Command {

@@ -20,13 +20,15 @@
 //!
 //! `catalog`, `planner`, `scheduler`, `progress`, `liveness` and `grants` are pure, and the other modules drive them. Every replica serves the
 //! cluster map that it has applied. The leader serves all other requests. `compute` keeps planning, the controller's rounds and the
-//! evaluation of reports off the oracle's threads.
+//! evaluation of reports off the oracle's threads. `floor` holds the leader back until the cluster has a format level that this
+//! release serves.
 
 pub mod catalog;
 mod colocation;
 mod compute;
 mod controller;
 mod early_grant;
+mod floor;
 mod grants;
 pub mod liveness;
 mod machine;

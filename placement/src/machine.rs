@@ -96,9 +96,8 @@ impl StateMachine for CatalogMachine {
         };
         let outcome = self.catalog.apply(command);
         if outcome.answer.is_ok() && !marks.is_empty() {
-            let pending = self.catalog.pending();
-            let is_level_13 = pending.supports(caucus_ring::FormatLevel::Release0_5);
-            times::store(txn, META_TIMES, &mut self.view.times(), marks, is_level_13);
+            let rules = self.catalog.replay_rules();
+            times::store(txn, META_TIMES, &mut self.view.times(), marks, rules);
         }
         self.changed |= outcome.changed;
         Ok(match wanted {

@@ -22,7 +22,7 @@ use caucus_metrics::GaugeGuard;
 use caucus_peer::Batching;
 use caucus_planted as planted;
 use caucus_raft::{ConfirmError, Confirmed, Group};
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_sync::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -31,11 +31,11 @@ use tokio_util::task::TaskTracker;
 
 use crate::catalog::Command;
 use crate::grants::{Block, EMPTY, Grants, Raise};
-use crate::metrics;
 use crate::parts::{PlacementClock, PlacementParts};
 use crate::propose::{ProposalError, propose};
 use crate::time_recorder::PendingMarks;
 use crate::view::CatalogView;
+use crate::{floor, metrics};
 
 /// The maximum number of revisions in one grant.
 pub const BLOCK_REVISIONS_MAX: u32 = 1 << 20;
@@ -102,10 +102,9 @@ impl OracleShared {
         if self.grants().term() == Some(term) || self.view.frontier().is_active {
             return None;
         }
-        let has_skips = self.view.map()?.pending().supports(FormatLevel::Release0_5);
         let after = self.view.times().last().map_or(EMPTY, |mark| mark.revision);
         let through = self.view.applied().ceiling.0;
-        (has_skips && after < through).then_some(SkippedRevisions { after, through })
+        (after < through).then_some(SkippedRevisions { after, through })
     }
 
     /// Logs the skip of a new term, so that retention by count never sees the ceiling without it (protocols.md §20).
@@ -274,6 +273,7 @@ impl Rounds {
     async fn serve(&mut self) {
         let mut leadership = self.group.watch_leadership();
         let mut batching = Batching::default();
+        let mut has_reached_floor = false;
         loop {
             // While requests wait for a raise, new ones stay in the bounded queue.
             let open = self.waiting.is_empty();
@@ -300,6 +300,13 @@ impl Rounds {
                     }
                     // A new leader raises the ceiling before the first request arrives, unless the store has had no write.
                     if !leadership.borrow_and_update().here {
+                        continue;
+                    }
+                }
+                // A leader that was elected below the floor starts its term now.
+                () = floor::reached(&self.stock.view), if !has_reached_floor => {
+                    has_reached_floor = true;
+                    if !leadership.borrow().here {
                         continue;
                     }
                 }
@@ -332,6 +339,10 @@ impl Rounds {
         if planted::is(planted::CONFIRMED_BY_EARLIER_ROUND) {
             let late = std::iter::from_fn(|| self.queue.try_recv().ok());
             self.waiting.extend(late);
+        }
+        // Only a round starts a term, so this also holds back the fast path and the time marks.
+        if let Err(error) = floor::check(&self.stock.view.catalog()) {
+            return self.deny(&OracleError::Unavailable(error.to_string()));
         }
         let announced = self.stock.announce_skip(&self.group, confirmed.term).await;
         if let Err(error) = announced {

@@ -11,7 +11,7 @@ use caucus_api::health::{FollowerHealth, SILENT_AFTER_MS, View};
 use caucus_api::placement::{
     BlockedWork, HealthSummary, Leads, NodeReport, NodeStatus, RebalanceProgress, Report, Reported,
 };
-use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId, Vnode};
+use caucus_ring::{GroupId, NodeId, ReplicaId, Vnode};
 use caucus_sync::Mutex;
 use tokio::sync::Notify;
 
@@ -94,8 +94,8 @@ impl Reports {
             }
             liveness.record_alive(node, now);
             liveness.record_leaders(report.leads.iter().filter_map(leader));
-            self.remember(&catalog, node, report.about.as_ref());
             if let Some(about) = &report.about {
+                self.remember(&catalog, node, about);
                 work.reserves.record(&catalog, node, about);
                 work.overruns.record(&catalog, node, about, now);
             }
@@ -164,14 +164,9 @@ impl Reports {
     }
 
     /// Stores a node's self-description, keeping only the replicas that the catalog places on that node.
-    fn remember(&self, catalog: &Catalog, node: NodeId, about: Option<&NodeStatus>) {
+    fn remember(&self, catalog: &Catalog, node: NodeId, about: &NodeStatus) {
         let mut known = self.about.lock().expect("the mutex is not poisoned");
         known.retain(|node, _| catalog.node(*node).is_some());
-        let Some(about) = about else {
-            // The first release sends no self-description.
-            known.insert(node, NodeStatus::default());
-            return;
-        };
         let mut about = about.clone();
         about.replicas.retain(|reported| {
             let group = catalog.group(GroupId(reported.group));
@@ -286,7 +281,7 @@ impl Reports {
                 health.contradicted.insert(id);
             }
             // A level reported in an earlier term may come from a different release.
-            let level = latest.map(|about| about.level.max(FormatLevel::Initial.number()));
+            let level = latest.map(|about| about.level);
             health.levels.extend(level.map(|it| (id, it)));
         }
         if let Some(stop) = catalog.pending().stop {
@@ -335,9 +330,7 @@ impl Reports {
         work.progress
             .record(catalog, health, decisions, self.limits, now);
         work.record(catalog, health, decisions);
-        if let Some(backlog) = &backlog {
-            work.copies.record(backlog);
-        }
+        work.copies.record(&backlog);
     }
 
     /// Returns the progress of rebalancing, as seen by the leader of `term`.

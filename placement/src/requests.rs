@@ -21,7 +21,7 @@ use crate::catalog::{Command, CommandOutput, RegisterNode, RetireGroup, StorageU
 use crate::oracle::{BLOCK_REVISIONS_MAX, Granted, OracleError, OracleRequest};
 use crate::responses::{Handled, failed, invalid, unavailable, unexpected_output};
 use crate::service::Placement;
-use crate::times;
+use crate::{floor, times};
 
 /// The maximum time that a request waits for a new map.
 const MAP_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -87,7 +87,15 @@ impl Placement {
 
     async fn dispatch(&self, request: Request) -> Handled {
         let unknown = || invalid("unknown request type");
-        match request.body.ok_or_else(unknown)? {
+        let body = request.body.ok_or_else(unknown)?;
+        if !floor::is_exempt(&body)
+            && let Err(error) = floor::check(&self.view.catalog())
+        {
+            // A follower may only be lagging, so it refers the caller to the leader.
+            self.leading_term()?;
+            return Err(unavailable(&error.to_string()));
+        }
+        match body {
             RequestBody::FollowMap(follow) => Ok(ResponseBody::Map(self.follow_map(follow).await)),
             RequestBody::Register(register) => self.register(register).await,
             RequestBody::Times(query) => self.query_times(query).await,
@@ -215,7 +223,15 @@ impl Placement {
         let storage = register.storage_id[..].try_into();
         let storage = storage.map_err(|_| invalid("a storage id must have 16 bytes"))?;
         let term = self.group.leadership().term;
-        let level = register.level.max(FormatLevel::Initial.number());
+        let level = register.level;
+        let floor = FormatLevel::FLOOR.number();
+        // The catalog would accept such a node until the raise.
+        if level < floor {
+            let reason = format!(
+                "the cluster requires format level {floor}, which the node's release does not support: upgrade the node"
+            );
+            return Err(failed(Code::Refused, reason));
+        }
         let command = Command::RegisterNode(RegisterNode {
             id: NodeId(register.node),
             storage: StorageUuid(storage),

@@ -82,11 +82,7 @@ impl Placement {
         let reports = Arc::new(Reports::new(&parts));
         let pending_marks = Arc::new(PendingMarks::new(parts.unix_ms));
         let oracle = Oracle::start(&parts, pending_marks.clone(), &tasks);
-        let recorder = time_recorder::record(
-            pending_marks.clone(),
-            parts.group.clone(),
-            parts.view.clone(),
-        );
+        let recorder = time_recorder::record(pending_marks.clone(), parts.group.clone());
         tasks.spawn(parts.shutdown.clone().run_until_cancelled_owned(recorder));
         let controller = Controller::new(&parts, reports.clone(), is_paused);
         tasks.spawn(controller.run(parts.shutdown.clone()));

@@ -7,7 +7,6 @@ use std::time::Duration;
 use caucus_api::placement::TimeMark;
 use caucus_metrics::BackgroundTask;
 use caucus_raft::Group;
-use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_sync::{Mutex, watch};
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -15,9 +14,8 @@ use tokio::time::sleep;
 use crate::catalog::Command;
 use crate::propose::propose;
 use crate::times::merged;
-use crate::view::CatalogView;
 
-/// The maximum number of marks that wait for the log, for example during an upgrade. Older marks are merged.
+/// The maximum number of marks that wait for the log. Older marks are merged.
 const PENDING_MAX: usize = 3600;
 
 /// The marks of this replica's grants that are not in the log yet.
@@ -82,12 +80,8 @@ impl PendingMarks {
 pub(crate) async fn record(
     pending: Arc<PendingMarks>,
     group: Group,
-    view: Arc<CatalogView>,
 ) -> Result<(), watch::error::RecvError> {
-    let (mut leadership, mut map) = (group.watch_leadership(), view.watch_map());
-    let has_times = |map: &Arc<ClusterMap>| map.pending().supports(FormatLevel::Recovery);
-    map.wait_for(|map| map.as_ref().is_some_and(has_times))
-        .await?;
+    let mut leadership = group.watch_leadership();
     loop {
         while pending.lock().is_empty() {
             pending.added.notified().await;

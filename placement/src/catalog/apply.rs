@@ -1,7 +1,6 @@
 //! Applies commands: the only way to modify the catalog.
 
-use caucus_accounts::RoleFormat;
-use caucus_ring::{FormatLevel, PlannedMove};
+use caucus_ring::PlannedMove;
 
 use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
@@ -18,7 +17,7 @@ impl Catalog {
         let keeps_frontier = self.accounts.following().is_active
             && !matches!(command, Command::Follow(_) | Command::Recover(_));
         let verdict = match command {
-            _ if self.is_barred_by_following(&command) => Err(Refusal::Following),
+            _ if let Err(refusal) = self.admit(&command) => Err(refusal),
             Command::InitCluster(init) => init::init_cluster(&mut self.cluster, init),
             Command::RegisterNode(node) => self.on_cluster(|c| nodes::register(c, node)),
             Command::CreateGroups(records) => self.resize(|c| groups::create(c, records)),
@@ -28,12 +27,14 @@ impl Catalog {
             Command::StepRules(version, step) => self.on_cluster(|c| rules::step(c, version, step)),
             Command::RaiseCeiling(to) => ceiling::raise(&mut self.ceiling, to),
             Command::RaiseLevel(to) => self.on_cluster(|c| level::raise(c, to)),
-            Command::MarkTimes(_) => self.on_cluster(level::admit_times),
+            Command::MarkTimes(_) => {
+                self.on_cluster(|_| Ok((CommandOutput::Done, Change::Nothing)))
+            }
             Command::ChangeReplicas(change) => self.on_cluster(|c| replicas::change(c, change)),
             Command::UndoReplicas(id) => self.on_cluster(|c| replicas::undo(c, id)),
             Command::EndReplicas(id) => self.on_cluster(|c| rebuilds::end_change(c, id)),
             Command::Rebuild(rebuild) => self.on_cluster(|c| rebuilds::begin(c, rebuild)),
-            Command::EndRebuild(id) => self.on_cluster(|c| rebuilds::end(c, id)),
+            Command::EndRebuild(id) => self.on_cluster(|c| replicas::end(c, id)),
             Command::BeginMove(begin) => self.on_cluster(|c| moves::begin(c, begin)),
             Command::Split(split) => self.on_cluster(|c| splits::apply(c, split)),
             Command::StepMove(number, step) => self.on_cluster(|c| moves::step(c, number, step)),
@@ -107,34 +108,19 @@ impl Catalog {
         }
     }
 
-    /// Requires format level 3, because older nodes would not enforce permissions.
-    fn change_accounts(&mut self, mut change: caucus_accounts::Change) -> HandlerResult {
+    /// Applies the refusals that precede the evaluation of a command.
+    fn admit(&self, command: &Command) -> Result<(), Refusal> {
+        if self.is_barred_by_following(command) {
+            return Err(Refusal::Following);
+        }
+        let cluster = self.cluster.as_ref();
+        cluster.map_or(Ok(()), |cluster| cluster.replay_rules().admit(command))
+    }
+
+    fn change_accounts(&mut self, change: caucus_accounts::Change) -> HandlerResult {
         let cluster = self.cluster.as_ref().ok_or(Refusal::NotInitialized)?;
-        level::needs(cluster, FormatLevel::Accounts)?;
-        if change.stores_sasl_credential() {
-            level::needs(cluster, FormatLevel::Zxids)?;
-        }
-        if matches!(change, caucus_accounts::Change::ActivateAlarm(_)) {
-            level::needs(cluster, FormatLevel::Zxids)?;
-        }
-        if change.needs_release_0_5() {
-            level::needs(cluster, FormatLevel::Release0_5)?;
-        }
-        if !cluster.pending.supports(FormatLevel::Release0_5) {
-            change.drop_cost_limits();
-            self.accounts.check_legacy_capacity(&change)?;
-        }
-        if change.records_restore() {
-            level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
-        }
-        let format = match cluster.pending.supports(FormatLevel::Privileges) {
-            true if cluster.pending.supports(FormatLevel::Release0_5) => {
-                RoleFormat::WithIncarnations
-            }
-            true => RoleFormat::WithPrivileges,
-            false => RoleFormat::Legacy,
-        };
-        let changed = match self.accounts.apply_in(format, change)? {
+        let rules = cluster.replay_rules().accounts();
+        let changed = match self.accounts.apply_under(rules, change)? {
             true => Change::Accounts,
             false => Change::Nothing,
         };

@@ -25,9 +25,9 @@ pub enum Command {
     StepRules(u64, RulesStep),
     /// Raises the oracle's ceiling to this revision.
     RaiseCeiling(Revision),
-    /// Raises the cluster to this format level, which all nodes support.
+    /// Raises the cluster to this format level.
     RaiseLevel(u32),
-    /// Records when revisions were granted. The catalog only checks the format level; the state machine stores the marks.
+    /// Records when revisions were granted. The state machine stores the marks outside the catalog.
     MarkTimes(Vec<TimeMark>),
     /// Starts a membership change of a group.
     ChangeReplicas(ChangeReplicas),
@@ -149,9 +149,9 @@ pub enum NodeChange {
     Drain,
     /// Like `Drain`, with the given node as the preferred destination.
     Replace(NodeId),
-    /// Like `Drain`, and the controller removes the node once it is empty. Requires format level 13.
+    /// Like `Drain`, and the controller removes the node once it is empty.
     DrainAndRemove,
-    /// Like `Remove`, unless an undrain has cancelled the `DrainAndRemove`. Requires format level 13.
+    /// Like `Remove`, unless an undrain has cancelled the `DrainAndRemove`.
     FinishRemoval,
     /// Reverses the node's replacement: the node is undrained, and replaces its successor.
     Reinstate,

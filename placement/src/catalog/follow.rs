@@ -1,12 +1,12 @@
 //! The catalog of a cluster that follows another store (protocols.md §21). The oracle then grants no revisions, and its
 //! ceiling is the *frontier*: the source's revision up to which all groups have the changes.
 
-use caucus_accounts::{AccountChanges, FollowCommand, FollowEnvelope, Following, RoleFormat};
-use caucus_ring::{FormatLevel, GroupState, Revision};
+use caucus_accounts::{AccountChanges, AccountRules, FollowCommand, FollowEnvelope, Following};
+use caucus_ring::{GroupState, Revision};
 
 use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
-use super::{Catalog, Command, CommandOutput, Refusal, ceiling, level};
+use super::{Catalog, Command, CommandOutput, Refusal, ceiling};
 
 impl Catalog {
     /// Whether a command needs revisions or the ceiling, which belong to a followed store.
@@ -24,7 +24,7 @@ impl Catalog {
 
     pub(super) fn follow(&mut self, envelope: FollowEnvelope) -> HandlerResult {
         let cluster = self.cluster.as_ref().ok_or(Refusal::NotInitialized)?;
-        level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
+        let rules = cluster.replay_rules();
         let known = self.accounts.following();
         let is_driver = known.is_active && known.driver == envelope.driver;
         match envelope.command {
@@ -38,11 +38,10 @@ impl Catalog {
                 ceiling::raise(&mut self.ceiling, Revision(frontier))
             }
             Some(FollowCommand::CopyAccounts(copied)) if is_driver => {
-                let is_legacy = !cluster.pending.supports(FormatLevel::Release0_5);
-                self.copy_accounts(copied, is_legacy)
+                self.copy_accounts(copied, rules.accounts())
             }
             Some(FollowCommand::AdoptIdentity(identity)) if is_driver => {
-                level::needs(cluster, FormatLevel::Release0_5)?;
+                rules.admit_request_identity()?;
                 self.accounts.adopt_identity(&identity);
                 let version = self.accounts.version();
                 Ok((CommandOutput::Accounts { version }, Change::Accounts))
@@ -83,18 +82,10 @@ impl Catalog {
         Ok((CommandOutput::Accounts { version }, change))
     }
 
-    fn copy_accounts(&mut self, copied: AccountChanges, is_legacy: bool) -> HandlerResult {
-        let format = match is_legacy {
-            true => RoleFormat::WithPrivileges,
-            false => RoleFormat::WithIncarnations,
-        };
+    fn copy_accounts(&mut self, copied: AccountChanges, rules: AccountRules) -> HandlerResult {
         let mut accounts = self.accounts.clone();
-        for mut change in copied.changes.into_iter().filter_map(|it| it.change) {
-            if is_legacy {
-                change.drop_cost_limits();
-                accounts.check_legacy_capacity(&change)?;
-            }
-            accounts.apply_in(format, change)?;
+        for change in copied.changes.into_iter().filter_map(|it| it.change) {
+            accounts.apply_under(rules, change)?;
         }
         self.accounts = accounts;
         let version = self.accounts.version();

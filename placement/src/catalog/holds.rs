@@ -1,11 +1,10 @@
 //! History holds. `caucus_api::holds` has their rules.
 
 use caucus_api::holds::{HistoryHolds, HoldCommand};
-use caucus_ring::FormatLevel;
 
 use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
-use super::{Catalog, CommandOutput, Refusal, level};
+use super::{Catalog, CommandOutput, Refusal};
 
 impl Catalog {
     /// Returns the history holds, or `None` before the cluster is initialized.
@@ -15,13 +14,6 @@ impl Catalog {
 }
 
 pub(super) fn apply(cluster: &mut CatalogCluster, command: &HoldCommand) -> HandlerResult {
-    level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
-    if command.needs_release_0_5() {
-        level::needs(cluster, FormatLevel::Release0_5)?;
-    }
-    if command.needs_release_0_6() {
-        level::needs(cluster, FormatLevel::Release0_6)?;
-    }
     let change = match cluster.holds.apply(command).map_err(Refusal::Hold)? {
         true => Change::Hidden,
         false => Change::Nothing,

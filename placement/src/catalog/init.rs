@@ -8,6 +8,7 @@ use caucus_ring::{
 
 use super::change::{Change, HandlerResult, bounds};
 use super::nodes::NODE_ID_MAX;
+use super::replay::INITIAL_LEVEL;
 use super::state::CatalogCluster;
 use super::{ClusterSettings, CommandOutput, GroupFault, InitCluster, Refusal};
 
@@ -63,7 +64,7 @@ fn create(init: InitCluster) -> Result<CatalogCluster, Refusal> {
         next_group: GroupId(1),
         next_replica: ReplicaId(replica + 1),
         pending: PendingChanges {
-            level: 1,
+            level: INITIAL_LEVEL,
             ..PendingChanges::default()
         },
         next_change: 1,

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use caucus_ring::{ClusterMap, Epoch, FormatLevel, GroupId, Replica, ReplicaRole};
+use caucus_ring::{ClusterMap, Epoch, GroupId, Replica, ReplicaRole};
 
 use super::Catalog;
 use super::init::members;
@@ -82,7 +82,7 @@ impl CatalogCluster {
         replicas: &[Replica],
         ids: &mut BTreeSet<u64>,
     ) -> Result<(), Violation> {
-        members(replicas, self.pending.supports(FormatLevel::Release0_5))
+        members(replicas, self.replay_rules().has_room_for_successor())
             .map_err(|fault| Violation(format!("group {group}: {fault}")))?;
         for replica in replicas {
             let given = replica.id.0 > 0 && replica.id < self.next_replica;
@@ -113,7 +113,7 @@ impl CatalogCluster {
                 }
                 (None, Some(_)) => true,
                 // A removal was rolled back.
-                (None, None) => self.pending.supports(FormatLevel::Release0_5),
+                (None, None) => self.replay_rules().rolls_back_removals(),
             };
             let is_right = is_right && are_there;
             must(is_right, || {

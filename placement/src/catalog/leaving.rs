@@ -1,11 +1,11 @@
 //! Commands that drain, replace and remove nodes.
 
-use caucus_ring::{FormatLevel, Group, GroupId, NodeId, ReplicaRole};
+use caucus_ring::{Group, GroupId, NodeId, ReplicaRole};
 
 use super::change::{Change, HandlerResult};
 use super::command::NodeChange;
 use super::state::CatalogCluster;
-use super::{Catalog, Command, CommandOutput, Refusal, level, stops};
+use super::{Catalog, Command, CommandOutput, Refusal, stops};
 
 impl Catalog {
     /// Returns the command that completes a [`NodeChange::DrainAndRemove`], if such a node is empty.
@@ -49,10 +49,6 @@ pub(super) fn change(
     node: NodeId,
     change: NodeChange,
 ) -> HandlerResult {
-    level::needs(cluster, FormatLevel::Moves)?;
-    if let NodeChange::DrainAndRemove | NodeChange::FinishRemoval = change {
-        level::needs(cluster, FormatLevel::Release0_5)?;
-    }
     let removes = matches!(change, NodeChange::Remove | NodeChange::DrainAndRemove);
     let is_outdated = change == NodeChange::FinishRemoval && !cluster.removing.contains(&node);
     if is_outdated || (removes && cluster.removed.contains(&node)) {
@@ -103,7 +99,7 @@ pub(super) fn change(
 
 /// Swaps the parts of a node and its replacement. Returns `false` if the node has no replacement.
 fn reinstate(cluster: &mut CatalogCluster, node: NodeId) -> Result<bool, Refusal> {
-    level::needs(cluster, FormatLevel::Recovery)?;
+    cluster.replay_rules().admit_reinstatement()?;
     let pending = &mut cluster.pending;
     let Some(successor) = pending.heirs.remove(&node) else {
         return Ok(false);
@@ -119,9 +115,8 @@ fn check_heir(cluster: &CatalogCluster, node: NodeId, heir: NodeId) -> Result<()
     if !cluster.nodes.contains_key(&heir) {
         return Err(Refusal::UnknownNode(heir));
     }
-    // Earlier releases require the role of every replacement, and all replicas of the catalog must agree.
-    let needs_shard_role =
-        cluster.can_hold(GroupId(1), node) || !cluster.pending.supports(FormatLevel::Recovery);
+    let needs_shard_role = cluster.can_hold(GroupId(1), node)
+        || !cluster.replay_rules().allows_heirs_without_shard_role();
     let why = if heir == node {
         "is the same node"
     } else if cluster.pending.draining.contains(&heir) {

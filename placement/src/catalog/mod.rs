@@ -8,7 +8,8 @@
 //!
 //! The module is pure: no clock, IO or randomness. Ids, times and random numbers arrive in the command.
 //! [`Catalog::apply`] is the only entry point, and it dispatches to one file per family of commands. Only `apply`
-//! advances the epoch, exactly when the cluster map changes. A rejected command changes nothing.
+//! advances the epoch, exactly when the cluster map changes. A rejected command changes nothing. `replay` has the rules
+//! that apply to the entries of earlier releases.
 //!
 //! Out of scope are placement decisions (the planner), liveness and load (kept in memory), and granting revisions (the
 //! oracle; the catalog holds only its ceiling).
@@ -33,6 +34,7 @@ mod plan_history;
 mod rebuilds;
 mod records;
 mod recovery;
+mod replay;
 mod replicas;
 mod replication;
 mod rules;
@@ -56,6 +58,7 @@ pub use plan_commands::PlanCommand;
 pub use plan_history::PlanSteps;
 pub use rebuilds::{AUTOMATIC_REBUILDS_MAX, Rebuild};
 pub use records::{ClusterSettings, GroupRecord, NodeRecord, StorageUuid};
+pub(crate) use replay::ReplayRules;
 pub use scaling::{GroupRatio, ScaleGroups};
 pub use splits::{SplitCommand, SplitTarget};
 pub use state::Catalog;

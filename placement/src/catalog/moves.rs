@@ -9,12 +9,12 @@
 //! after the flip, only the destination can serve the vnodes. A duplicate or late step returns the move's current
 //! state. A restarted move gets a new number, so that a delayed flip cannot take effect.
 
-use caucus_ring::{Epoch, FormatLevel, GroupId, PlannedMove, VnodeMove, VnodeRanges};
+use caucus_ring::{Epoch, GroupId, PlannedMove, VnodeMove, VnodeRanges};
 
 use super::change::{Change, HandlerResult, bounds};
 use super::command::{MoveStep, RetireGroup};
 use super::state::CatalogCluster;
-use super::{CommandOutput, MoveState, Refusal, level};
+use super::{CommandOutput, MoveState, Refusal};
 
 /// The maximum number of vnodes per move. All of them are frozen at the same time.
 pub const MOVED_VNODES_MAX: usize = 256;
@@ -23,7 +23,6 @@ pub(super) fn begin(
     cluster: &mut CatalogCluster,
     PlannedMove { from, to, vnodes }: PlannedMove,
 ) -> HandlerResult {
-    level::needs(cluster, FormatLevel::Moves)?;
     cluster.check_active(from)?;
     cluster.check_active(to)?;
     bounds(
@@ -135,7 +134,6 @@ pub(super) fn empty(
     group: GroupId,
     is_emptied: bool,
 ) -> HandlerResult {
-    level::needs(cluster, FormatLevel::Moves)?;
     if is_emptied && is_retired(cluster, group) {
         return Ok((CommandOutput::Done, Change::Nothing));
     }
@@ -161,13 +159,12 @@ pub(super) fn retire(
     retire: RetireGroup,
     now: Epoch,
 ) -> HandlerResult {
-    level::needs(cluster, FormatLevel::Moves)?;
     let RetireGroup { group, epoch } = retire;
     if is_retired(cluster, group) {
         return Ok((CommandOutput::Done, Change::Nothing));
     }
     // A group that has never started has never had keys or transactions.
-    let may_be_starting = cluster.pending.supports(FormatLevel::Release0_5);
+    let may_be_starting = cluster.replay_rules().retires_unstarted_groups();
     let is_free = (may_be_starting || cluster.check_active(group).is_ok())
         && cluster
             .pending
@@ -186,7 +183,6 @@ fn is_retired(cluster: &CatalogCluster, group: GroupId) -> bool {
 }
 
 pub(super) fn pause(cluster: &mut CatalogCluster, is_paused: bool) -> HandlerResult {
-    level::needs(cluster, FormatLevel::Moves)?;
     let before = std::mem::replace(&mut cluster.pending.is_paused, is_paused);
     let mut change = Change::of_map(before != is_paused);
     // Another pause also suspends a plan that was applied during the first one.

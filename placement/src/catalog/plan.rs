@@ -4,16 +4,15 @@
 //! have become impossible are pruned automatically.
 
 use caucus_api::placement::plan_status::PlanState;
-use caucus_ring::{Epoch, FormatLevel, GroupId, PlannedMove, VnodeSet};
+use caucus_ring::{Epoch, GroupId, PlannedMove, VnodeSet};
 
 use super::change::{Change, HandlerResult};
 use super::command::Plan;
 use super::state::CatalogCluster;
-use super::{CommandOutput, Refusal, level};
+use super::{CommandOutput, Refusal};
 
 /// Replaces the current plan. The new plan must be valid for the current catalog.
 pub(super) fn replace(cluster: &mut CatalogCluster, plan: Plan, now: Epoch) -> HandlerResult {
-    level::needs(cluster, FormatLevel::Moves)?;
     let Plan { epoch, mut moves } = plan;
     moves.retain(|planned| !planned.vnodes.is_empty());
     if moves == cluster.pending.planned {

@@ -1,17 +1,16 @@
-//! The commands with which an operator starts and aborts plans, from format level 13.
+//! The commands with which an operator starts and aborts plans.
 
 use caucus_api::placement::plan_status::{PlanOrigin, PlanState};
 use caucus_ring::{
-    Epoch, FormatLevel, GroupId, GroupState, NodeId, PlannedMove, Replica, ReplicaId, ReplicaRole,
-    VnodeSet,
+    Epoch, GroupId, GroupState, NodeId, PlannedMove, Replica, ReplicaId, ReplicaRole, VnodeSet,
 };
 
 use super::change::{Change, HandlerResult, bounds};
 use super::plan_history::{self, PlanRecord, PlanSteps};
 use super::state::CatalogCluster;
 use super::{
-    ChangeId, ChangeReplicas, CommandOutput, GroupRecord, Refusal, SplitCommand, groups, level,
-    moves, plan, replicas, splits,
+    ChangeId, ChangeReplicas, CommandOutput, GroupRecord, Refusal, SplitCommand, groups, moves,
+    plan, replicas, splits,
 };
 
 /// The maximum number of membership changes and group removals in a plan.
@@ -39,7 +38,6 @@ pub(super) fn apply(
     command: PlanCommand,
     now: Epoch,
 ) -> HandlerResult {
-    level::needs(cluster, FormatLevel::Release0_5)?;
     // A step can be rejected after another one has taken effect.
     let mut next = cluster.clone();
     let output = match command {

@@ -1,4 +1,4 @@
-//! The running and the recent plans, from format level 13.
+//! The running and the recent plans.
 //!
 //! A plan's record holds the steps that remain. After every change of the map, [`settle`] compares them with the catalog, so
 //! the outcome does not depend on which command has completed or displaced a step.
@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use caucus_api::placement::plan_status::{PlanOrigin, PlanState};
-use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Vnode, VnodeSet};
+use caucus_ring::{GroupId, NodeId, PlannedMove, Vnode, VnodeSet};
 
 use super::state::CatalogCluster;
 use super::{Catalog, ChangeReplicas, Command, PlanCommand, Refusal, moves, replicas};
@@ -184,11 +184,11 @@ fn has_range_moves(cluster: &CatalogCluster) -> bool {
 
 /// Records the progress and the outcomes of the running plans. This can change the map.
 pub(super) fn settle(cluster: &mut CatalogCluster) {
-    if !cluster.pending.supports(FormatLevel::Release0_5) {
+    if !cluster.replay_rules().records_plans() {
         return;
     }
     let mut records = std::mem::take(&mut cluster.plans.records);
-    // The scheduler has queued these moves, or they predate the format level.
+    // The scheduler has queued these moves, or an earlier release has left them without a record.
     if !cluster.pending.planned.is_empty() && !records.iter().any(PlanRecord::owns_queue) {
         let steps = PlanSteps::of_moves(cluster.pending.planned.clone());
         let id = cluster.take_change_number();

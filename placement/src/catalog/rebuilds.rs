@@ -7,13 +7,11 @@
 //! A node hosts one replica of a group, so the old replica leaves first. Both steps are ordinary membership changes: the
 //! node deletes the old data only after the other voters have committed the removal, and the new replica has a new id.
 
-use caucus_ring::{FormatLevel, GroupId, GroupState, NodeId, ReplicaId};
+use caucus_ring::{GroupId, GroupState, NodeId, ReplicaId};
 
 use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
-use super::{
-    Catalog, ChangeId, ChangeReplicas, CommandOutput, GroupFault, Refusal, level, replicas,
-};
+use super::{Catalog, ChangeId, ChangeReplicas, CommandOutput, GroupFault, Refusal, replicas};
 
 /// The number of automatic rebuilds of one group's replica on one node. A rebuild by an operator resets the count.
 pub const AUTOMATIC_REBUILDS_MAX: u32 = 3;
@@ -41,7 +39,6 @@ pub(super) struct RebuildRecord {
 }
 
 pub(super) fn begin(cluster: &mut CatalogCluster, wanted: Rebuild) -> HandlerResult {
-    level::needs(cluster, FormatLevel::Recovery)?;
     let id = wanted.group;
     let group = cluster.group(id).ok_or(Refusal::UnknownGroup(id))?;
     let Some(old) = group.replica(wanted.replica).copied() else {
@@ -101,12 +98,6 @@ pub(super) fn end_change(cluster: &mut CatalogCluster, id: ChangeId) -> HandlerR
         cluster.rebuilds.insert((group, node), record);
     }
     Ok(ended)
-}
-
-/// Completes a membership change, and starts no join.
-pub(super) fn end(cluster: &mut CatalogCluster, id: ChangeId) -> HandlerResult {
-    level::needs(cluster, FormatLevel::Release0_5)?;
-    replicas::end(cluster, id)
 }
 
 /// Drops the records of removed groups and nodes.

@@ -9,16 +9,13 @@ use caucus_api::forks::REVISIONS_SKIPPED;
 use caucus_api::holds::{HoldCommand, SkippedRevisions};
 use caucus_api::recovery::{CatalogRecovery, GroupMember};
 use caucus_ring::{
-    ClusterMap, Epoch, FormatLevel, GroupId, NodeId, PendingChanges, Replica, ReplicaId,
-    ReplicaRole,
+    ClusterMap, Epoch, GroupId, NodeId, PendingChanges, Replica, ReplicaId, ReplicaRole,
 };
 use prost::Message;
 
 use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
-use super::{
-    Catalog, CommandOutput, MoveStep, NodeRecord, Refusal, StorageUuid, level, moves, plan,
-};
+use super::{Catalog, CommandOutput, MoveStep, NodeRecord, Refusal, StorageUuid, moves, plan};
 
 /// The number of epochs, replica IDs and change numbers that a recovered placement group skips.
 const NUMBERS_SKIPPED: u64 = 1_000_000;
@@ -55,7 +52,8 @@ impl Catalog {
             adopt(cluster, &map, recovery);
             next.epoch = Epoch(next.epoch.max(map.epoch()).0 + NUMBERS_SKIPPED);
         }
-        level::needs(cluster, FormatLevel::Recovery)?;
+        let rules = cluster.replay_rules();
+        rules.admit_recovery()?;
         for number in &recovery.flipped_moves {
             moves::step(cluster, *number, MoveStep::Flip)?;
         }
@@ -65,7 +63,7 @@ impl Catalog {
         for survivor in &recovery.survivors {
             reduce(cluster, survivor, ReplicaId(recovery.next_replica));
         }
-        if cluster.pending.supports(FormatLevel::Release0_5) {
+        if rules.recovery_pauses_compaction() {
             cluster.holds.start_pause();
         }
         plan::prune(cluster);
@@ -76,7 +74,7 @@ impl Catalog {
         }
         cluster.defers_skip |= !recovery.map.is_empty()
             && next.accounts.following().is_active
-            && cluster.pending.supports(FormatLevel::Release0_5);
+            && rules.recovery_defers_skip();
         // A demoted primary refuses a new ceiling, and may resume from the one at its demotion.
         next.ceiling.0 = next.ceiling.0.max(next.accounts.following().switched_at);
         next.check().map_err(invalid)?;
@@ -131,7 +129,7 @@ fn adopt(cluster: &mut CatalogCluster, map: &ClusterMap, recovery: &CatalogRecov
         ..pending.clone()
     };
     if let Some(factor) = pending.replication
-        && pending.supports(FormatLevel::Release0_5)
+        && cluster.replay_rules().recovery_adopts_factor()
     {
         cluster.settings.replication = factor;
     }

@@ -6,19 +6,18 @@
 //! ```
 //!
 //! The catalog decides and the group follows, so successive leaders of the group all work toward the same membership. A
-//! rollback does not delete the change: it turns it into a change that only removes the joining replica. From format level
-//! 13, the removal of a voter can be rolled back too, by a change in which no replica joins or leaves. The placement
-//! group changes its membership in the same way.
+//! rollback does not delete the change: it turns it into a change that only removes the joining replica. The removal of a
+//! voter can be rolled back too, by a change in which no replica joins or leaves. The placement group changes its
+//! membership in the same way.
 
 use caucus_planted as planted;
 use caucus_ring::{
-    FormatLevel, Group, GroupId, GroupState, NodeId, Replica, ReplicaChange, ReplicaId, ReplicaRole,
+    Group, GroupId, GroupState, NodeId, Replica, ReplicaChange, ReplicaId, ReplicaRole,
 };
 
 use super::change::{Change, HandlerResult};
 use super::command::{ChangeId, ChangeReplicas};
 use super::init::members;
-use super::level;
 use super::state::CatalogCluster;
 use super::{CommandOutput, GroupFault, Refusal};
 
@@ -28,7 +27,6 @@ pub(super) fn change(cluster: &mut CatalogCluster, wanted: ChangeReplicas) -> Ha
         to,
         from,
     } = wanted;
-    level::needs(cluster, FormatLevel::Moves)?;
     let group = cluster.group(id).ok_or(Refusal::UnknownGroup(id))?;
     let node_of = |id: Option<ReplicaId>| Some(group.replica(id?)?.node);
     if let Some(known) = cluster.pending.replicas.get(&id) {
@@ -58,7 +56,7 @@ pub(super) fn change(cluster: &mut CatalogCluster, wanted: ChangeReplicas) -> Ha
     let mut replicas = group.replicas.clone();
     replicas.extend(joins);
     let may_replace = leaves.is_some()
-        && cluster.pending.supports(FormatLevel::Release0_5)
+        && cluster.replay_rules().has_room_for_successor()
         && !planted::is(planted::REPAIR_EXCEEDS_REPLICA_LIMIT);
     members(&replicas, may_replace).map_err(fault)?;
     let change = ReplicaChange {
@@ -112,7 +110,7 @@ pub(super) fn undo(
     let joins = known.and_then(|known| known.joins);
     let leaves = known.and_then(|known| cluster.group(group)?.replica(known.leaves?).copied());
     let keeps_voter = leaves.is_some_and(|replica| replica.role.votes())
-        && cluster.pending.supports(FormatLevel::Release0_5);
+        && cluster.replay_rules().rolls_back_removals();
     if joins.is_none() && !keeps_voter {
         // The change has already completed or been rolled back.
         return Ok((CommandOutput::Done, Change::Nothing));

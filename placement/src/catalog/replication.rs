@@ -5,14 +5,13 @@
 
 use std::collections::BTreeSet;
 
-use caucus_ring::{FormatLevel, GroupId};
+use caucus_ring::GroupId;
 
 use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
-use super::{CommandOutput, REPLICAS_PER_GROUP_MAX, Refusal, level};
+use super::{CommandOutput, REPLICAS_PER_GROUP_MAX, Refusal};
 
 pub(super) fn set(cluster: &mut CatalogCluster, factor: u32) -> HandlerResult {
-    level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
     if !(1..=REPLICAS_PER_GROUP_MAX).contains(&factor) {
         return Err(Refusal::Factor(factor));
     }

@@ -11,12 +11,12 @@
 //! No vnode is frozen until all affected groups have completed the first scan. Both outcomes put a new version in
 //! force, which signals the groups to unfreeze.
 
-use caucus_ring::{FormatLevel, GroupId, Revision, Ring, Rules, RulesChange, Splits, Vnode};
+use caucus_ring::{GroupId, Revision, Ring, Rules, RulesChange, Splits, Vnode};
 
 use super::change::{Change, HandlerResult};
 use super::command::RulesStep;
 use super::state::CatalogCluster;
-use super::{CommandOutput, Refusal, SetRules, level};
+use super::{CommandOutput, Refusal, SetRules};
 
 pub(super) fn set(cluster: &mut CatalogCluster, set: SetRules) -> HandlerResult {
     let current = cluster.rules.version();
@@ -44,7 +44,7 @@ pub(super) fn set(cluster: &mut CatalogCluster, set: SetRules) -> HandlerResult 
         cluster.rules = rules;
         return Ok((CommandOutput::RulesSet { version }, Change::Map));
     }
-    level::needs(cluster, FormatLevel::Moves)?;
+    cluster.replay_rules().admit_rule_change()?;
     let ring = Ring::shared(cluster.settings.vnodes)?;
     let change = RulesChange {
         vnodes: cluster.rules.affected(&rules, &ring),

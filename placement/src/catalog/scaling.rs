@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use caucus_ring::{FormatLevel, GroupId, NodeId};
+use caucus_ring::{GroupId, NodeId};
 
 use super::change::{Change, HandlerResult};
 use super::state::CatalogCluster;
-use super::{Catalog, GroupRecord, groups, level, moves};
+use super::{Catalog, GroupRecord, groups, moves};
 
 /// The size of the cluster when it was created, or when an operator last added or removed a group. The catalog stores
 /// this message, so its tags must never change.
@@ -31,7 +31,6 @@ pub enum ScaleGroups {
 
 /// Adds or removes groups without changing the ratio.
 pub(super) fn scale(cluster: &mut CatalogCluster, scale: ScaleGroups) -> HandlerResult {
-    level::needs(cluster, FormatLevel::Splits)?;
     match scale {
         ScaleGroups::Add(records) => groups::create(cluster, records),
         ScaleGroups::Remove(group) => moves::empty(cluster, group, true),
@@ -50,13 +49,13 @@ pub(super) fn with_new_ratio(
     Ok((answer, change))
 }
 
-/// Records the current size as the ratio to maintain. Below level 9, a replica of an older release would not store it.
+/// Records the current size as the ratio to maintain.
 pub(super) fn record_ratio(cluster: &mut CatalogCluster) {
     let ratio = GroupRatio {
         groups: cluster.remaining_groups() as u32,
         nodes: cluster.shard_addresses(&cluster.pending.draining) as u32,
     };
-    if cluster.pending.supports(FormatLevel::Splits) && ratio.groups > 0 && ratio.nodes > 0 {
+    if cluster.replay_rules().records_group_ratio() && ratio.groups > 0 && ratio.nodes > 0 {
         cluster.group_ratio = Some(ratio);
     }
 }
@@ -76,7 +75,7 @@ impl CatalogCluster {
 }
 
 impl Catalog {
-    /// Returns the ratio of groups to shard nodes, or `None` below format level 9 and before the first groups exist.
+    /// Returns the ratio of groups to shard nodes, or `None` before the first groups exist.
     pub fn group_ratio(&self) -> Option<GroupRatio> {
         self.cluster.as_ref()?.group_ratio
     }

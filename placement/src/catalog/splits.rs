@@ -5,13 +5,13 @@
 //! a target without ranges.
 
 use caucus_ring::{
-    ALL_SPLIT_RANGES_MAX, FormatLevel, GroupId, Ring, SPLIT_DIRECTORIES_MAX, SPLIT_RANGES_MAX,
-    SplitDirectory, SplitError, SplitMode, SplitRange, check_split,
+    ALL_SPLIT_RANGES_MAX, GroupId, Ring, SPLIT_DIRECTORIES_MAX, SPLIT_RANGES_MAX, SplitDirectory,
+    SplitError, SplitMode, SplitRange, check_split,
 };
 
 use super::change::{Change, HandlerResult, bounds};
 use super::state::CatalogCluster;
-use super::{CommandOutput, Refusal, level, moves};
+use super::{CommandOutput, Refusal, moves};
 
 /// The arguments of [`Command::Split`](super::Command::Split).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +59,6 @@ impl SplitTarget {
 }
 
 pub(super) fn apply(cluster: &mut CatalogCluster, command: SplitCommand) -> HandlerResult {
-    level::needs(cluster, FormatLevel::Splits)?;
     let before = cluster.splits.clone();
     match command {
         SplitCommand::SetAuto(is_auto) => cluster.splits.is_auto = is_auto,

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_accounts::Accounts;
 use caucus_ring::{
-    ClusterMap, Epoch, FormatLevel, Group, GroupId, GroupState, MapContent, NodeId, PendingChanges,
-    Replica, ReplicaId, Revision, Rules, Splits, VnodeRanges,
+    ClusterMap, Epoch, Group, GroupId, GroupState, MapContent, NodeId, PendingChanges, Replica,
+    ReplicaId, Revision, Rules, Splits, VnodeRanges,
 };
 
 use super::rebuilds::RebuildRecord;
+use super::replay::INITIAL_LEVEL;
 use super::{ClusterSettings, GroupRatio, NodeRecord, Refusal};
 
 /// The size of the placement group, unless there are fewer nodes, the replication factor is higher, or an operator adds members.
@@ -121,10 +122,10 @@ impl CatalogCluster {
         if group != GroupId::PLACEMENT {
             return nodes.min(factor);
         }
-        // All replicas of the catalog must agree, including those of earlier releases.
-        let size = match self.pending.supports(FormatLevel::HoldsAndFollowing) {
-            true => PLACEMENT_REPLICAS.max(factor),
-            false => PLACEMENT_REPLICAS,
+        let size = if self.replay_rules().sizes_placement_by_factor() {
+            PLACEMENT_REPLICAS.max(factor)
+        } else {
+            PLACEMENT_REPLICAS
         };
         nodes.min(size).saturating_sub(1) | 1
     }
@@ -240,11 +241,17 @@ impl Catalog {
         cluster.map_or(0, |cluster| cluster.replicas_wanted(group))
     }
 
-    /// Returns the changes in progress. Before the cluster is initialized, there are none and the level is 1.
+    /// Returns the cluster's format level.
+    pub(crate) fn level(&self) -> u32 {
+        let cluster = self.cluster.as_ref();
+        cluster.map_or(INITIAL_LEVEL, |cluster| cluster.pending.level)
+    }
+
+    /// Returns the changes in progress. Before the cluster is initialized, there are none.
     pub fn pending(&self) -> PendingChanges {
         let cluster = self.cluster.as_ref();
         let initial = || PendingChanges {
-            level: 1,
+            level: INITIAL_LEVEL,
             ..PendingChanges::default()
         };
         cluster.map_or_else(initial, |cluster| cluster.pending.clone())
@@ -316,8 +323,8 @@ impl Catalog {
                 next_replica: cluster.next_replica,
                 next_group: cluster.next_group,
                 replication: cluster
-                    .pending
-                    .supports(FormatLevel::HoldsAndFollowing)
+                    .replay_rules()
+                    .publishes_replication_factor()
                     .then_some(cluster.settings.replication),
                 rules,
                 ..cluster.pending.clone()

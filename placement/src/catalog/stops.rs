@@ -1,16 +1,15 @@
 //! The reservation to stop a node. It ends when the node registers again or is removed, or when its time is up.
 
 use caucus_api::limits::STOP_RESERVATION_SECONDS;
-use caucus_ring::{FormatLevel, NodeId, StopReservation};
+use caucus_ring::{NodeId, StopReservation};
 
 use super::change::{Change, HandlerResult, bounds};
 use super::state::CatalogCluster;
-use super::{CommandOutput, Refusal, level};
+use super::{CommandOutput, Refusal};
 
 /// Only the command that creates a reservation returns its number. An earlier caller may rely on a renewed reservation, so
 /// the caller of the renewal must not release it.
 pub(super) fn reserve(cluster: &mut CatalogCluster, node: NodeId, seconds: u32) -> HandlerResult {
-    level::needs(cluster, FormatLevel::HoldsAndFollowing)?;
     let (min, max) = STOP_RESERVATION_SECONDS.into_inner();
     bounds(
         "the seconds of a reservation",

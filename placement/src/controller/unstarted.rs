@@ -1,7 +1,7 @@
 //! New groups that cannot start. They have no leader that could retire them or replace their replicas, and no keys.
 
 use caucus_planted as planted;
-use caucus_ring::{FormatLevel, Group, NodeId};
+use caucus_ring::{Group, NodeId};
 
 use crate::catalog::{Catalog, Command, RetireGroup, ScaleGroups};
 use crate::scheduler::Health;
@@ -10,7 +10,7 @@ use crate::scheduler::Health;
 /// groups to nodes stays, so automatic balancing creates other groups.
 pub(super) fn removals(catalog: &Catalog, health: &Health) -> Vec<Command> {
     let (pending, epoch) = (catalog.pending(), catalog.epoch());
-    if !pending.supports(FormatLevel::Release0_5) || planted::is(planted::GROUP_ON_DEAD_NODES) {
+    if planted::is(planted::GROUP_ON_DEAD_NODES) {
         return Vec::new();
     }
     let is_gone = |node: NodeId| {

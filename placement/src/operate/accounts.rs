@@ -7,7 +7,7 @@ use caucus_accounts::ChangeEnvelope;
 use caucus_api::PlacementResponseBody;
 use caucus_api::limits::ACCOUNTS_ACK_TIMEOUT;
 use caucus_api::placement::{AccountsSince, OperationResult};
-use caucus_ring::{FormatLevel, NodeId};
+use caucus_ring::NodeId;
 use prost::Message;
 use tokio::time::timeout;
 
@@ -29,10 +29,6 @@ impl Placement {
         let envelope = ChangeEnvelope::decode(request.clone()).ok();
         let change = envelope.and_then(|envelope| envelope.change);
         let change = change.ok_or_else(|| invalid("unknown change to users or roles"))?;
-        // A replica of an earlier release cannot decode the entry, so the catalog's refusal would come too late.
-        if change.needs_release_0_5() {
-            self.require(FormatLevel::Release0_5)?;
-        }
         let output = self.try_propose(&Command::ChangeAccounts(change)).await??;
         let CommandOutput::Accounts { version } = output else {
             return Err(unexpected_output().into());

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use caucus_accounts::{FollowCommand, FollowEnvelope, Phase};
 use caucus_api::placement::{Error, OperationResult};
-use caucus_ring::FormatLevel;
 use prost::Message;
 
 use super::OperatorResult;
@@ -24,10 +23,6 @@ impl Placement {
         let envelope = FollowEnvelope::decode(request.clone()).ok();
         let envelope = envelope.filter(|envelope| envelope.command.is_some());
         let envelope = envelope.ok_or_else(|| invalid("unknown command of a follower"))?;
-        if matches!(envelope.command, Some(FollowCommand::AdoptIdentity(_))) {
-            self.require(FormatLevel::Release0_5)?;
-        }
-        self.require(FormatLevel::HoldsAndFollowing)?;
         let deposes = matches!(
             &envelope.command,
             Some(FollowCommand::Set(record)) if record.facts().phase() == Phase::Deposed

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use caucus_api::holds::{HoldRefusal, HoldRequest};
 use caucus_api::placement::OperationResult;
 use caucus_api::recovery::FollowerPosition;
-use caucus_ring::FormatLevel;
 use prost::Message;
 
 use super::OperatorResult;
@@ -20,13 +19,6 @@ impl Placement {
             let decoded = HoldRequest::decode(request.clone()).ok();
             let command = decoded.and_then(|it| it.command);
             let command = command.ok_or_else(|| invalid("unknown change to the holds"))?;
-            self.require(FormatLevel::HoldsAndFollowing)?;
-            if command.needs_release_0_5() {
-                self.require(FormatLevel::Release0_5)?;
-            }
-            if command.needs_release_0_6() {
-                self.require(FormatLevel::Release0_6)?;
-            }
             // The leader is confirmed, so a command without an effect needs no log entry.
             let answer = match self.view.holds().apply(&command) {
                 Ok(true) => self.try_propose(&Command::Holds(command)).await?.map(drop),
@@ -38,10 +30,7 @@ impl Placement {
             }
         }
         let catalog = self.view.catalog();
-        let following = match catalog.pending().supports(FormatLevel::Release0_5) {
-            true => FollowerPosition::from(self.view.accounts().following()),
-            false => FollowerPosition::default(),
-        };
+        let following = FollowerPosition::from(self.view.accounts().following());
         Ok(OperationResult {
             level: catalog.pending().level,
             epoch: catalog.epoch().0,

@@ -115,10 +115,7 @@ impl Placement {
             Operation::SetSplit(request) => return self.set_split(request, term).await,
             Operation::Forecast(_) => return Ok(self.forecast(term).await.response.clone()),
             Operation::Explain(_) => return Ok(self.explain(term).await),
-            Operation::Abort(_) if self.require(FormatLevel::Release0_5).is_ok() => {
-                return self.done(Some(Command::Plans(PlanCommand::Abort))).await;
-            }
-            Operation::Abort(_) => Command::Pause(true),
+            Operation::Abort(_) => Command::Plans(PlanCommand::Abort),
             Operation::Plan(request) => return self.plan(request, term).await,
             Operation::CheckPlan(request) => return self.check_plan(request, term).await,
             Operation::ListPlans(_) => return Ok(self.list_plans()),
@@ -130,14 +127,8 @@ impl Placement {
             Operation::ReserveStop(it) => Command::ReserveStop(NodeId(it.node), it.seconds),
             Operation::ReleaseStop(number) => Command::ReleaseStop(*number),
         };
-        if let Command::SetReplication(_) | Command::ReserveStop(..) | Command::ReleaseStop(_) =
-            command
-        {
-            self.require(FormatLevel::HoldsAndFollowing)?;
-        }
         let result = self.done(Some(command)).await?;
         match operation {
-            Operation::Abort(_) => self.abort_moves().await?,
             // Rebalancing has just become possible. Without this call the groups would stay imbalanced for minutes.
             Operation::Pause(false) => self.even_out(None, term).await?,
             Operation::EmptyGroup(EmptyGroup { group, undo: true }) => {
@@ -161,15 +152,10 @@ impl Placement {
     }
 
     /// Applies the scheduler's constraints to a command that moves replicas or keys.
-    fn admit(
-        &self,
-        command: Command,
-        catalog: &Catalog,
-        health: &Health,
-    ) -> OperatorResult<Command> {
+    fn admit(&self, command: &Command, catalog: &Catalog, health: &Health) -> OperatorResult<()> {
         let proposal = Proposal::new(Policy::Operator, String::new(), command.clone());
         let (code, detail) = match Constraints::new(catalog, health, self.limits).hold(&proposal) {
-            None => return Ok(command),
+            None => return Ok(()),
             Some(Hold::Pinned) => {
                 let detail = "the directory is pinned: run `caucus pin PREFIX --undo` first";
                 ("bad_target", detail.to_owned())
@@ -183,16 +169,6 @@ impl Placement {
             Some(hold) => ("bad_target", hold.why()),
         };
         Err(Rejected(code, detail))
-    }
-
-    /// Keeps a command out of the log until the cluster has reached its level. Even a rejected command enters the log, and
-    /// a replica of an earlier release stops at an unknown command.
-    fn require(&self, needed: FormatLevel) -> Result<(), Refusal> {
-        let (needed, level) = (needed.number(), self.view.catalog().pending().level);
-        match level >= needed {
-            true => Ok(()),
-            false => Err(Refusal::Level { needed, level }),
-        }
     }
 
     /// Proposes a command and builds the operator's response. `None` succeeds without a proposal.
@@ -273,11 +249,8 @@ impl Placement {
         }
         let (catalog, health) = self.adjusted_health(term);
         let change = ChangeReplicas { group, to, from };
-        let command = self.admit(Command::ChangeReplicas(change), &catalog, &health)?;
-        Ok(match catalog.pending().supports(FormatLevel::Release0_5) {
-            true => Command::Plans(PlanCommand::MoveReplica(change)),
-            false => command,
-        })
+        self.admit(&Command::ChangeReplicas(change), &catalog, &health)?;
+        Ok(Command::Plans(PlanCommand::MoveReplica(change)))
     }
 
     async fn add_groups(&self, count: u32, term: u64) -> OperatorResult<Command> {
@@ -376,10 +349,7 @@ impl Placement {
         let change = match request.change() {
             Change::Drain => NodeChange::Drain,
             Change::Replace => NodeChange::Replace(NodeId(request.heir)),
-            Change::DrainAndRemove => {
-                self.require(FormatLevel::Release0_5)?;
-                NodeChange::DrainAndRemove
-            }
+            Change::DrainAndRemove => NodeChange::DrainAndRemove,
             Change::Add => NodeChange::Add,
             Change::Remove => NodeChange::Remove,
             Change::None => return Err(invalid("unknown node change").into()),
@@ -405,13 +375,11 @@ impl Placement {
         if health.usable.contains(&node) {
             return Err(Rejected("node_alive", self.reports.why_alive(term, node)));
         }
-        // The node's replicas are rebuilt elsewhere first. Below format level 13, only a repeated request removes it.
-        let change = match takeover::has_replicas(&catalog, node) {
-            true if catalog.pending().supports(FormatLevel::Release0_5) => {
-                NodeChange::DrainAndRemove
-            }
-            true => NodeChange::Drain,
-            false => NodeChange::Remove,
+        // The node's replicas are rebuilt elsewhere first.
+        let change = if takeover::has_replicas(&catalog, node) {
+            NodeChange::DrainAndRemove
+        } else {
+            NodeChange::Remove
         };
         Ok(Command::ChangeNode(node, change))
     }
@@ -443,9 +411,10 @@ pub(crate) fn completion(catalog: &Catalog, health: &Health, id: ChangeId) -> Co
     let barrier = catalog
         .rebuilding_node(id)
         .and_then(|it| health.barrier(it));
-    match barrier.is_some() && catalog.pending().supports(FormatLevel::Release0_5) {
-        true => Command::EndRebuild(id),
-        false => Command::EndReplicas(id),
+    if barrier.is_some() {
+        Command::EndRebuild(id)
+    } else {
+        Command::EndReplicas(id)
     }
 }
 

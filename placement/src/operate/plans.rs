@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use caucus_api::placement::{self, OperationResult};
-use caucus_ring::{Epoch, FormatLevel, GroupId};
+use caucus_ring::{Epoch, GroupId};
 
 use super::vnodes::no_vnode;
 use super::{OperatorResult, PlanningInputs, Rejected};
@@ -63,19 +63,13 @@ impl Placement {
             _ => None,
         };
         let (inputs, request) = (self.inputs(), request.clone());
-        let running = self.planning_queue.run(move |token| {
+        let running = self.planning_queue.run(move |_| {
             let (catalog, health) = match &shared {
                 Some(it) => (it.catalog.clone(), it.health.clone()),
                 None => inputs.adjusted_health(term),
             };
-            let is_cancelled = || token.is_cancelled();
-            let forecast = || match &shared {
-                Some(it) => it.steps.clone(),
-                None => {
-                    scheduler::forecast_until(&catalog, &health, inputs.limits, &is_cancelled).steps
-                }
-            };
-            let prepared = prepare(&request, &catalog, &health, &forecast);
+            let forecast = shared.as_ref().map(|shared| &shared.steps);
+            let prepared = prepare(&request, &catalog, &health, forecast);
             prepared.map(|(steps, command)| {
                 let result = inputs.describe_plan(&catalog, &health, &steps);
                 (result, command, catalog.clone())
@@ -174,34 +168,22 @@ impl PlanningInputs {
     }
 }
 
-/// Returns the steps that a request starts, and their command. A request that changes nothing has no command.
+/// Returns the steps that a request starts, and their command. A request without an epoch starts the `forecast`. A request that
+/// changes nothing has no command.
 fn prepare(
     request: &placement::Plan,
     catalog: &Catalog,
     health: &Health,
-    forecast: &dyn Fn() -> PlanSteps,
+    forecast: Option<&PlanSteps>,
 ) -> OperatorResult<(PlanSteps, Option<Command>)> {
     let (pending, now) = (catalog.pending(), catalog.epoch());
-    let has_plans = pending.supports(FormatLevel::Release0_5);
-    let (epoch, mut steps) = match request.epoch {
-        0 if has_plans => (now, forecast()),
-        0 => (
-            now,
-            PlanSteps::of_moves(planner::balance(catalog, &health.weights)),
-        ),
-        epoch => (
-            Epoch(epoch),
+    let (epoch, steps) = match forecast {
+        Some(steps) => (now, steps.clone()),
+        None => (
+            Epoch(request.epoch),
             PlanSteps::from_message(request).map_err(no_vnode)?,
         ),
     };
-    if !has_plans {
-        // Plans of earlier releases list replica moves too. The response omits them, because they do not start.
-        if !steps.new_groups.is_empty() || !steps.removed_groups.is_empty() {
-            let (needed, level) = (FormatLevel::Release0_5.number(), pending.level);
-            return Err(Refusal::Level { needed, level }.into());
-        }
-        steps = PlanSteps::of_moves(steps.moves);
-    }
     if steps.changes() == 0 {
         let is_running = !pending.planned.is_empty() || catalog.applied_plan().is_some();
         if is_running && epoch != now {
@@ -212,15 +194,7 @@ fn prepare(
             return Ok((steps, None));
         }
     }
-    if !has_plans {
-        let moves = steps.moves.clone();
-        return Ok((steps, Some(Command::Plan(Plan { epoch, moves }))));
-    }
-    // A client of an earlier release returns only the vnode moves of a plan.
     let is_new = |group: GroupId| group >= catalog.next_group();
-    if steps.new_groups.is_empty() && steps.moves.iter().any(|it| is_new(it.to)) {
-        steps.new_groups = forecast().new_groups;
-    }
     let created = steps.new_groups.iter().filter(|(id, _)| is_new(*id));
     let nodes = Vec::from_iter(created.flat_map(|(_, nodes)| nodes).copied());
     if let Some(hold) = nodes.into_iter().find_map(|it| health.barrier(it)) {
@@ -239,8 +213,8 @@ mod tests {
     use crate::planner::{PlannerLimits, Weights};
     use crate::scheduler::tests::healthy;
 
-    fn joined(level: FormatLevel) -> (Catalog, Health) {
-        let mut catalog = cluster_of(64, 3, 3, level);
+    fn joined() -> (Catalog, Health) {
+        let mut catalog = cluster_of(64, 3, 3);
         join(&mut catalog, 4, 4);
         let weights = Weights::new(&Ring::new(64).unwrap(), &Default::default(), &[], 3);
         let health = healthy(&catalog, &weights);
@@ -253,57 +227,31 @@ mod tests {
         health: &Health,
         limits: PlannerLimits,
     ) -> OperatorResult<(PlanSteps, Option<Command>)> {
-        let forecast = || scheduler::forecast(catalog, health, limits).steps;
-        prepare(request, catalog, health, &forecast)
+        let forecast =
+            (request.epoch == 0).then(|| scheduler::forecast(catalog, health, limits).steps);
+        prepare(request, catalog, health, forecast.as_ref())
     }
 
     #[test]
     fn only_a_current_empty_plan_replaces_the_running_one() {
-        for level in [FormatLevel::HoldsAndFollowing, FormatLevel::Release0_5] {
-            let ((mut catalog, health), limits) = (joined(level), PlannerLimits::default());
-            let old = PlanSteps::default().to_message(catalog.epoch());
-            let groups = planner::more_groups(&catalog, &health.usable, None, 1).unwrap();
-            catalog.apply(Command::CreateGroups(groups));
-            catalog.apply(Command::ActivateGroup(GroupId(4)));
-            let result = prepared(&old, &catalog, &health, limits);
-            assert!(matches!(result, Ok((_, None))));
-            let result = prepared(&placement::Plan::default(), &catalog, &health, limits);
-            let command = result.ok().and_then(|it| it.1).unwrap();
-            catalog.apply(command).answer.unwrap();
-            let result = prepared(&old, &catalog, &health, limits);
-            assert!(matches!(result, Err(Rejected("stale_plan", _))));
-            let current = PlanSteps::default().to_message(catalog.epoch());
-            let result = prepared(&current, &catalog, &health, limits);
-            let command = result.ok().and_then(|it| it.1).unwrap();
-            catalog.apply(command).answer.unwrap();
-            assert!(catalog.pending().planned.is_empty());
-            assert!(catalog.applied_plan().is_none());
-        }
-    }
-
-    #[test]
-    fn below_level_13_a_plan_with_replica_moves_is_accepted() {
-        let (catalog, health) = joined(FormatLevel::HoldsAndFollowing);
-        let limits = PlannerLimits {
-            is_auto: false,
-            ..PlannerLimits::default()
-        };
-        let saved = scheduler::forecast(&catalog, &health, limits).steps;
-        assert!(saved.replicas.iter().any(|it| it.from.is_some()));
-        let request = saved.to_message(catalog.epoch());
-        let result = prepared(&request, &catalog, &health, limits);
-        assert!(matches!(result, Ok((started, _)) if started.replicas.is_empty()));
-    }
-
-    #[test]
-    fn the_vnode_moves_of_a_plan_imply_its_new_groups() {
-        let ((mut catalog, health), limits) =
-            (joined(FormatLevel::Release0_5), PlannerLimits::default());
-        let moves = scheduler::forecast(&catalog, &health, limits).steps.moves;
-        let request = PlanSteps::of_moves(moves).to_message(catalog.epoch());
-        let result = prepared(&request, &catalog, &health, limits);
+        let (mut catalog, health) = joined();
+        let limits = PlannerLimits::default();
+        let old = PlanSteps::default().to_message(catalog.epoch());
+        let groups = planner::more_groups(&catalog, &health.usable, None, 1).unwrap();
+        catalog.apply(Command::CreateGroups(groups));
+        catalog.apply(Command::ActivateGroup(GroupId(4)));
+        let result = prepared(&old, &catalog, &health, limits);
+        assert!(matches!(result, Ok((_, None))));
+        let result = prepared(&placement::Plan::default(), &catalog, &health, limits);
         let command = result.ok().and_then(|it| it.1).unwrap();
         catalog.apply(command).answer.unwrap();
-        assert_eq!(catalog.groups().count(), 4);
+        let result = prepared(&old, &catalog, &health, limits);
+        assert!(matches!(result, Err(Rejected("stale_plan", _))));
+        let current = PlanSteps::default().to_message(catalog.epoch());
+        let result = prepared(&current, &catalog, &health, limits);
+        let command = result.ok().and_then(|it| it.1).unwrap();
+        catalog.apply(command).answer.unwrap();
+        assert!(catalog.pending().planned.is_empty());
+        assert!(catalog.applied_plan().is_none());
     }
 }

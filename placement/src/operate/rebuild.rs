@@ -1,7 +1,7 @@
 //! An operator's request to rebuild a replica in place.
 
 use caucus_api::placement::RebuildReplica;
-use caucus_ring::{FormatLevel, GroupId, NodeId, ReplicaId};
+use caucus_ring::{GroupId, NodeId, ReplicaId};
 
 use super::{OperatorResult, Rejected};
 use crate::catalog::{Command, Rebuild};
@@ -16,7 +16,6 @@ impl Placement {
     ) -> OperatorResult<Command> {
         let (id, node) = (GroupId(request.group), NodeId(request.node));
         let (catalog, map) = (self.view.catalog(), self.view.map());
-        self.require(FormatLevel::Recovery)?;
         let group = map.as_ref().and_then(|map| map.group(id));
         let group =
             group.ok_or_else(|| Rejected("group_not_found", format!("there is no group {id}")))?;

@@ -2,7 +2,7 @@
 
 use caucus_api::placement::set_split::Action;
 use caucus_api::placement::{OperationResult, SetSplit, TargetRange};
-use caucus_ring::{FormatLevel, GroupId, SPLIT_RANGES_MAX, SplitMode, SplitRange};
+use caucus_ring::{GroupId, SPLIT_RANGES_MAX, SplitMode, SplitRange};
 
 use super::{OperatorResult, Rejected};
 use crate::catalog::{Catalog, Command, SplitCommand, SplitTarget};
@@ -16,15 +16,13 @@ impl Placement {
         let (catalog, health) = self.adjusted_health(term);
         let command = command(&catalog, &health.weights, request)?;
         let split_target = match &command {
-            SplitCommand::SetTarget(target) if self.require(FormatLevel::Release0_6).is_ok() => {
-                target.ranges.iter().map(target_range).collect()
+            SplitCommand::SetTarget(target) => target.ranges.iter().map(target_range).collect(),
+            SplitCommand::SetAuto(_) | SplitCommand::BeginMove { .. } | SplitCommand::Cancel => {
+                Vec::new()
             }
-            SplitCommand::SetTarget(_)
-            | SplitCommand::SetAuto(_)
-            | SplitCommand::BeginMove { .. }
-            | SplitCommand::Cancel => Vec::new(),
         };
-        let command = self.admit(Command::Split(command), &catalog, &health)?;
+        let command = Command::Split(command);
+        self.admit(&command, &catalog, &health)?;
         Ok(OperationResult {
             split_target,
             ..self.done(Some(command)).await?

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use caucus_api::placement::{Blocker, Error, MoveVnodes, OperationResult};
-use caucus_ring::{Epoch, FormatLevel, GroupId, PlannedMove, Vnode, VnodeSet};
+use caucus_ring::{Epoch, GroupId, PlannedMove, Vnode, VnodeSet};
 
 use super::{OperatorError, OperatorResult, PlanningInputs, Rejected};
 use crate::catalog::{Catalog, Command, MoveStep, Plan, PlanCommand, PlanSteps, SplitCommand};
@@ -71,11 +71,9 @@ impl Placement {
     }
 
     /// Clears the plan and the targets of splits, and aborts the moves that have not flipped. No new moves may be
-    /// starting. Groups learn of the abort from the next map. From format level 13, one entry does all of that.
+    /// starting. Groups learn of the abort from the next map.
     pub(super) async fn abort_moves(&self) -> Result<(), Error> {
         let pending = self.view.catalog().pending();
-        // An earlier release cannot decode the command.
-        let has_splits = pending.supports(FormatLevel::Splits);
         let abort = Command::Plan(Plan {
             epoch: Epoch(0),
             moves: Vec::new(),
@@ -83,8 +81,7 @@ impl Placement {
         let moves = pending.moves.into_keys();
         let taken_back = moves.map(|number| Command::StepMove(number, MoveStep::Abort));
         let cancel = Command::Split(SplitCommand::Cancel);
-        let cancel = has_splits.then_some(cancel);
-        for command in std::iter::once(abort).chain(cancel).chain(taken_back) {
+        for command in [abort, cancel].into_iter().chain(taken_back) {
             drop(self.try_propose(&command).await?);
         }
         Ok(())
@@ -125,11 +122,8 @@ impl Placement {
         match (moved.next(), moved.next()) {
             (Some((from, vnodes)), None) => {
                 let step = PlannedMove { from, to, vnodes };
-                let command = self.admit(Command::BeginMove(step.clone()), &catalog, &health)?;
-                Ok(match catalog.pending().supports(FormatLevel::Release0_5) {
-                    true => manual_move(&catalog, &health, step),
-                    false => command,
-                })
+                self.admit(&Command::BeginMove(step.clone()), &catalog, &health)?;
+                Ok(manual_move(&catalog, &health, step))
             }
             (None, _) => Err(Rejected(
                 "bad_target",
@@ -190,8 +184,6 @@ mod tests {
     #[test]
     fn a_manual_move_that_does_not_fit_is_accepted_and_waits() {
         let mut catalog = serving(64, 2);
-        let raise = Command::RaiseLevel(FormatLevel::Release0_5.number());
-        catalog.apply(raise).answer.unwrap();
         let from = catalog.owners()[0];
         let (to, vnodes) = (GroupId(3 - from.0), VnodeSet::single(Vnode(0)));
         let step = PlannedMove { from, to, vnodes };

@@ -4,9 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_api::health::spread_gain;
-use caucus_ring::{FormatLevel, Group, GroupId, GroupState, Node, NodeId, PendingChanges};
+use caucus_ring::{Group, GroupId, GroupState, Node, NodeId, PendingChanges};
 
-use crate::catalog::{Catalog, ChangeReplicas, REPLICAS_PER_GROUP_MAX};
+use crate::catalog::{Catalog, ChangeReplicas};
 
 /// The minimum difference in replica counts that triggers a move. Smaller differences are tolerated, so that an
 /// operator's manual move is not undone.
@@ -38,12 +38,7 @@ pub fn even(
     let count = |node: &NodeId| (*node, all.get(node).copied().unwrap_or(0));
     let counts: ReplicaCounts = staying.map(count).collect();
     let placement = catalog.placement().filter(is_well);
-    // Below format level 13, the limit includes the successor of a moving replica.
-    let is_movable = |group: &Group| {
-        let has_room = group.replicas.len() < REPLICAS_PER_GROUP_MAX as usize
-            || pending.supports(FormatLevel::Release0_5);
-        has_room && !pending.replicas.contains_key(&group.id)
-    };
+    let is_movable = |group: &Group| !pending.replicas.contains_key(&group.id);
     // Manually placed groups come last, like the disputed and unavailable ones in `held`: admission holds their moves back.
     let is_held = |id: GroupId| catalog.has_manual_replicas(id) || held.contains(&id);
     [false, true].into_iter().find_map(|is_last| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use caucus_ring::{FormatLevel, GroupId, NodeId, Vnode};
+use caucus_ring::{GroupId, NodeId, Vnode};
 
 use super::Weights;
 use crate::catalog::Catalog;
@@ -29,13 +29,6 @@ pub fn explain(catalog: &Catalog, usable: &BTreeSet<NodeId>) -> Vec<Blocker> {
             remedy: remedy.to_owned(),
         });
     };
-    if !pending.supports(FormatLevel::Moves) {
-        add_finding(
-            "replica and vnode moves".to_owned(),
-            "the cluster's format level still allows a downgrade to a release that does not support moves".to_owned(),
-            "caucus cluster upgrade",
-        );
-    }
     if pending.is_paused {
         add_finding(
             "automatic rebalancing".to_owned(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use caucus_ring::{FormatLevel, Group, GroupId, NodeId, Roles};
+use caucus_ring::{Group, GroupId, NodeId, Roles};
 
 use super::tests::{all, catalog};
 use super::{PlannerLimits, even, initial};
@@ -48,10 +48,6 @@ fn five_nodes() -> Catalog {
         64,
         3,
         &["a", "b", "c", "a", "b"].map(|zone| (Roles::ALL, zone)),
-    );
-    apply(
-        &mut catalog,
-        Command::RaiseLevel(FormatLevel::LATEST.number()),
     );
     let plan = initial(&catalog, &all(&catalog)).unwrap();
     apply(&mut catalog, Command::CreateGroups(plan));
@@ -136,9 +132,8 @@ fn a_drain_may_keep_the_placement_group_below_a_raised_factor() {
     let mut nodes = [(Roles::ALL, ""); 6];
     nodes[5].0.placement = false;
     let mut catalog = catalog(64, 3, &nodes);
-    let raise = Command::RaiseLevel(FormatLevel::LATEST.number());
     let create = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
-    for command in [raise, create, Command::SetReplication(5)] {
+    for command in [create, Command::SetReplication(5)] {
         apply(&mut catalog, command);
     }
     assert!(catalog.pending().resizing.contains(&GroupId::PLACEMENT));
@@ -185,8 +180,6 @@ fn a_drain_waits_for_its_zone_or_its_replacement_but_a_repair_does_not() {
         ([""; 5], NodeChange::Replace(NodeId(4))),
     ] {
         let mut catalog = catalog(64, 2, &zones.map(|zone| (Roles::ALL, zone)));
-        let level = FormatLevel::LATEST.number();
-        apply(&mut catalog, Command::RaiseLevel(level));
         let plan = initial(&catalog, &[1, 2, 3].map(NodeId).into()).unwrap();
         apply(&mut catalog, Command::CreateGroups(plan));
         (1..=2).for_each(|group| apply(&mut catalog, Command::ActivateGroup(GroupId(group))));

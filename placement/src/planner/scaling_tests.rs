@@ -6,9 +6,7 @@ use caucus_ring::{FormatLevel, GroupId, NodeId, Ring, Roles};
 
 use super::tests::{all, catalog};
 use super::*;
-use crate::catalog::{
-    Catalog, Command, GroupRatio, NodeChange, RegisterNode, ScaleGroups, StorageUuid,
-};
+use crate::catalog::{Catalog, Command, NodeChange, RegisterNode, ScaleGroups, StorageUuid};
 use crate::scheduler::tests::{healthy, next_of};
 use crate::scheduler::{Health, Policy, schedule};
 
@@ -36,15 +34,14 @@ pub(crate) fn join(catalog: &mut Catalog, id: u32, address: u32) {
     apply(catalog, Command::RegisterNode(node));
 }
 
-fn cluster(nodes: u32, groups: u32, level: FormatLevel) -> Catalog {
-    cluster_of(1024, nodes, groups, level)
+fn cluster(nodes: u32, groups: u32) -> Catalog {
+    cluster_of(1024, nodes, groups)
 }
 
 /// Returns a cluster whose nodes have different addresses.
-pub(crate) fn cluster_of(vnodes: u32, nodes: u32, groups: u32, level: FormatLevel) -> Catalog {
+pub(crate) fn cluster_of(vnodes: u32, nodes: u32, groups: u32) -> Catalog {
     let mut catalog = catalog(vnodes, groups, &[]);
     (1..=nodes).for_each(|id| join(&mut catalog, id, id));
-    apply(&mut catalog, Command::RaiseLevel(level.number()));
     let first = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
     apply(&mut catalog, first);
     catalog
@@ -65,7 +62,7 @@ fn next(catalog: &Catalog) -> Option<Command> {
 
 #[test]
 fn new_nodes_get_groups_and_their_leaders() {
-    let mut catalog = cluster(3, 3, FormatLevel::LATEST);
+    let mut catalog = cluster(3, 3);
     assert_eq!(wanted(&catalog), None);
     (4..=6).for_each(|id| join(&mut catalog, id, id));
     assert_eq!(wanted(&catalog), Some(6));
@@ -89,7 +86,7 @@ fn new_nodes_get_groups_and_their_leaders() {
 
 #[test]
 fn replacements_outages_and_drains_keep_the_number_of_groups() {
-    let mut catalog = cluster(4, 4, FormatLevel::LATEST);
+    let mut catalog = cluster(4, 4);
     join(&mut catalog, 5, 4);
     assert_eq!(wanted(&catalog), None, "node 5 has the address of node 4");
     let two = BTreeSet::from([1, 2].map(NodeId));
@@ -103,7 +100,7 @@ fn replacements_outages_and_drains_keep_the_number_of_groups() {
 
 #[test]
 fn groups_are_removed_down_to_the_operators_number() {
-    let mut catalog = cluster(3, 6, FormatLevel::LATEST);
+    let mut catalog = cluster(3, 6);
     join(&mut catalog, 4, 4);
     // The new groups avoid node 4, so that the node can be removed at once.
     let three = BTreeSet::from([1, 2, 3].map(NodeId));
@@ -125,25 +122,13 @@ fn groups_are_removed_down_to_the_operators_number() {
 
 #[test]
 fn an_operators_change_is_not_undone() {
-    let mut catalog = cluster(3, 3, FormatLevel::LATEST);
+    let mut catalog = cluster(3, 3);
     apply(&mut catalog, Command::EmptyGroup(GroupId(3), true));
     assert_eq!(wanted(&catalog), None);
     (4..=6).for_each(|id| join(&mut catalog, id, id));
     assert_eq!(wanted(&catalog), Some(4));
     let one = more_groups(&catalog, &all(&catalog), None, 1).unwrap();
     apply(&mut catalog, Command::CreateGroups(one));
-    assert_eq!(wanted(&catalog), None);
-}
-
-#[test]
-fn an_upgraded_cluster_keeps_its_size() {
-    let mut catalog = cluster(3, 3, FormatLevel::Recovery);
-    (4..=6).for_each(|id| join(&mut catalog, id, id));
-    assert_eq!((catalog.group_ratio(), wanted(&catalog)), (None, None));
-    let raise = Command::RaiseLevel(FormatLevel::Splits.number());
-    apply(&mut catalog, raise);
-    let (groups, nodes) = (3, 6);
-    assert_eq!(catalog.group_ratio(), Some(GroupRatio { groups, nodes }));
     assert_eq!(wanted(&catalog), None);
 }
 
@@ -179,10 +164,10 @@ fn leaders_spread_through_chains_and_spare_the_oracle() {
         let groups = catalog.groups();
         groups.map(|it| (it.id, lowest(it).unwrap())).collect()
     };
-    let small = cluster(7, 7, FormatLevel::LATEST);
+    let small = cluster(7, 7);
     let led = settle(&small, crowded(&small));
     assert!(led.values().all(|count| *count == 1), "{led:?}");
-    let large = cluster(24, 48, FormatLevel::LATEST);
+    let large = cluster(24, 48);
     let led = settle(&large, crowded(&large));
     assert_eq!(led[&NodeId(1)], 0, "{led:?}");
     assert!(led.values().all(|count| *count <= 3), "{led:?}");

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use caucus_ring::{ClusterId, GroupId, NodeId, Replica, ReplicaId, ReplicaRole, Ring, Roles};
+use caucus_ring::{
+    ClusterId, FormatLevel, GroupId, NodeId, Replica, ReplicaId, ReplicaRole, Ring, Roles,
+};
 
 use super::*;
 use crate::catalog::{
@@ -51,6 +53,7 @@ fn forecast(catalog: &Catalog, weights: &Weights) -> scheduler::Forecast {
     )
 }
 
+/// Returns a new cluster at the latest format level, without groups.
 pub(crate) fn catalog(vnodes: u32, groups_wanted: u32, nodes: &[(Roles, &str)]) -> Catalog {
     let mut catalog = Catalog::new();
     let settings = ClusterSettings {
@@ -71,6 +74,8 @@ pub(crate) fn catalog(vnodes: u32, groups_wanted: u32, nodes: &[(Roles, &str)]) 
         rules: Vec::new(),
     };
     assert!(catalog.apply(Command::InitCluster(init)).answer.is_ok());
+    let raise = Command::RaiseLevel(FormatLevel::LATEST.number());
+    assert!(catalog.apply(raise).answer.is_ok());
     for (id, (roles, zone)) in (1..).zip(nodes) {
         let node = registered(id, *roles, zone);
         assert!(catalog.apply(node).answer.is_ok());
@@ -86,7 +91,7 @@ pub(crate) fn registered(id: u32, roles: Roles, zone: &str) -> Command {
         client_address: "client:1".to_owned(),
         zone: zone.to_owned(),
         roles,
-        level: 2,
+        level: FormatLevel::LATEST.number(),
     })
 }
 
@@ -180,15 +185,12 @@ fn arcs_alone() -> Weights {
     Weights::new(&Ring::new(4096).unwrap(), &BTreeMap::new(), &[], 1)
 }
 
-/// Returns a catalog with active groups that can move vnodes.
+/// Returns a catalog with active groups.
 pub(crate) fn serving(vnodes: u32, groups: u32) -> Catalog {
     let mut catalog = catalog(vnodes, groups, &[(Roles::ALL, ""); 3]);
     let create = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
     let activations = (1..=groups).map(GroupId).map(Command::ActivateGroup);
-    for command in [create, Command::RaiseLevel(2)]
-        .into_iter()
-        .chain(activations)
-    {
+    for command in std::iter::once(create).chain(activations) {
         assert!(catalog.apply(command).answer.is_ok());
     }
     catalog
@@ -255,7 +257,6 @@ fn new_groups_get_their_share_and_no_vnode_moves_twice() {
         }
     };
     more(&mut catalog, first);
-    assert!(catalog.apply(Command::RaiseLevel(2)).answer.is_ok());
     assert_eq!(
         rebalance(&catalog, PlannerLimits::default(), &arcs_alone(), true),
         None,
@@ -332,15 +333,12 @@ fn only_by_itself(catalog: &mut Catalog) {
     assert_eq!(rebalance(catalog, none, &weights, true), None);
 }
 
-/// Returns a catalog at level 2 with three active, balanced groups.
+/// Returns a catalog with three active, balanced groups.
 fn even_groups() -> Catalog {
     let mut catalog = catalog(4096, 3, &[(Roles::ALL, ""); 3]);
     let first = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
     let begun = (1..=3).map(|group| Command::ActivateGroup(GroupId(group)));
-    for command in std::iter::once(first)
-        .chain(begun)
-        .chain([Command::RaiseLevel(2)])
-    {
+    for command in std::iter::once(first).chain(begun) {
         assert!(catalog.apply(command).answer.is_ok());
     }
     catalog
@@ -436,7 +434,6 @@ fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
         let begun = Command::ActivateGroup(GroupId(group));
         assert!(catalog.apply(begun).answer.is_ok());
     }
-    assert!(catalog.apply(Command::RaiseLevel(2)).answer.is_ok());
     assert_eq!(move_replica(&catalog), None);
     for (id, (roles, zone)) in (4..).zip(&zones[3..]) {
         let node = registered(id, *roles, zone);
@@ -498,14 +495,8 @@ fn blocked_changes_have_a_reason_and_a_remedy() {
     ] {
         assert!(catalog.apply(command).answer.is_ok());
     }
-    let held = explain(&catalog, &all(&catalog));
-    assert_eq!(held[0].remedy, "caucus cluster upgrade");
-    for command in [
-        Command::RaiseLevel(2),
-        registered(4, Roles::ALL, ""),
-        drain,
-        Command::Pause(true),
-    ] {
+    assert_eq!(explain(&catalog, &all(&catalog)), []);
+    for command in [registered(4, Roles::ALL, ""), drain, Command::Pause(true)] {
         assert!(catalog.apply(command).answer.is_ok());
     }
     let nodes = BTreeSet::from([1, 2, 3].map(NodeId));

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 use std::iter::once;
 
-use caucus_ring::{
-    FormatLevel, Group, GroupId, PendingChanges, ReplicaId, Vnode, VnodeMove, VnodeSet,
-};
+use caucus_ring::{Group, GroupId, PendingChanges, ReplicaId, Vnode, VnodeMove, VnodeSet};
 
 use crate::catalog::Catalog;
 use crate::planner::CopyKind;
@@ -40,16 +38,11 @@ pub(crate) struct CopyBacklog<'a> {
 }
 
 impl<'a> CopyBacklog<'a> {
-    /// Returns `None` below format level 14. The call visits all vnodes for each replica to copy, so it must not hold a lock
-    /// that reports need.
-    pub(crate) fn new(catalog: &'a Catalog, health: &'a Health) -> Option<CopyBacklog<'a>> {
-        let pending = catalog.pending();
-        if !pending.supports(FormatLevel::Release0_6) {
-            return None;
-        }
+    /// The call visits all vnodes for each replica to copy, so it must not hold a lock that reports need.
+    pub(crate) fn new(catalog: &'a Catalog, health: &'a Health) -> CopyBacklog<'a> {
         let mut backlog = CopyBacklog {
             catalog,
-            pending,
+            pending: catalog.pending(),
             health,
             running: Vec::new(),
             queued_bytes: 0,
@@ -57,7 +50,7 @@ impl<'a> CopyBacklog<'a> {
         backlog.running = backlog.running_copies();
         backlog.queued_bytes =
             backlog.queued_vnodes() + backlog.queued_ranges() + backlog.queued_replicas();
-        Some(backlog)
+        backlog
     }
 
     /// Whether no copy runs or waits, and no source group is cleaning up.

@@ -6,7 +6,7 @@ use caucus_api::placement::{
     self as api, CopyRatios, CopyReport, DirectorySamples, GroupSamples, KeySample, Load,
     RebalanceProgress, Report,
 };
-use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Ring, SplitMode, SplitRange, Vnode};
+use caucus_ring::{GroupId, NodeId, PlannedMove, Ring, SplitMode, SplitRange, Vnode};
 
 use super::{CopyBacklog, CopyTracker};
 use crate::catalog::{
@@ -28,8 +28,8 @@ struct CopyingCluster {
 }
 
 impl CopyingCluster {
-    fn new(level: FormatLevel) -> CopyingCluster {
-        let mut catalog = cluster_of(64, 3, 4, level);
+    fn new() -> CopyingCluster {
+        let mut catalog = cluster_of(64, 3, 4);
         join(&mut catalog, 4, 4);
         let mut load = Load::default();
         for group in 1..=4 {
@@ -96,7 +96,7 @@ impl CopyingCluster {
     fn round(&mut self, seconds: u64) -> Option<RebalanceProgress> {
         let mut health = self.health();
         health.led_for = Duration::from_secs(seconds);
-        let backlog = CopyBacklog::new(&self.catalog, &health)?;
+        let backlog = CopyBacklog::new(&self.catalog, &health);
         self.tracker.record(&backlog);
         self.tracker.progress()
     }
@@ -141,7 +141,7 @@ fn rate_limits() -> PlannerLimits {
 
 #[test]
 fn the_remaining_time_follows_the_observed_rate() {
-    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let mut cluster = CopyingCluster::new();
     assert_eq!(cluster.round(99), None);
     let (epoch, moves) = (cluster.catalog.epoch(), vec![cluster.step(1, 2, 6)]);
     cluster.apply(Command::Plan(Plan { epoch, moves }));
@@ -161,7 +161,7 @@ fn the_remaining_time_follows_the_observed_rate() {
 
 #[test]
 fn only_a_resumed_copy_keeps_the_bytes_of_its_earlier_sender() {
-    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let mut cluster = CopyingCluster::new();
     let change = cluster.begin_move();
     cluster.round(100);
     for (sender, mib, copied) in [
@@ -180,7 +180,7 @@ fn only_a_resumed_copy_keeps_the_bytes_of_its_earlier_sender() {
 
 #[test]
 fn a_drain_counts_each_replica_once() {
-    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let mut cluster = CopyingCluster::new();
     cluster.apply(Command::ChangeNode(NodeId(3), NodeChange::Drain));
     assert_eq!(cluster.shown(100), (0, 128, None));
     let (group, from, to) = (GroupId(1), Some(NodeId(3)), Some(NodeId(4)));
@@ -197,7 +197,7 @@ fn a_drain_counts_each_replica_once() {
 
 #[test]
 fn a_split_counts_compressed_keys_at_their_uncompressed_size() {
-    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let mut cluster = CopyingCluster::new();
     let (vnode, owner) = cluster.catalog.cluster_map().unwrap().locate(b"/d/a");
     let (start, group) = (b"/d/m".to_vec(), GroupId(owner.0 % 4 + 1));
     cluster.apply(Command::Split(SplitCommand::SetTarget(SplitTarget {
@@ -235,19 +235,15 @@ fn a_split_counts_compressed_keys_at_their_uncompressed_size() {
     let map = catalog.cluster_map().unwrap();
     work.add_load(&mut health, (catalog, &map), PlannerLimits::default(), now);
     health.led_for = now;
-    let backlog = CopyBacklog::new(catalog, &health).unwrap();
+    let backlog = CopyBacklog::new(catalog, &health);
     work.copies.record(&backlog);
     assert_eq!(work.copies.progress().unwrap().remaining_bytes, 40 * MIB);
 }
 
 #[test]
-fn progress_requires_level_14_and_the_sizes_of_all_groups() {
-    for (level, seconds, is_shown) in [
-        (FormatLevel::Release0_5, 100, false),
-        (FormatLevel::Release0_6, 10, false),
-        (FormatLevel::Release0_6, 11, true),
-    ] {
-        let mut cluster = CopyingCluster::new(level);
+fn progress_requires_the_sizes_of_all_groups() {
+    for (seconds, is_shown) in [(10, false), (11, true)] {
+        let mut cluster = CopyingCluster::new();
         cluster.begin_move();
         assert_eq!(cluster.round(seconds).is_some(), is_shown);
     }
@@ -255,7 +251,7 @@ fn progress_requires_level_14_and_the_sizes_of_all_groups() {
 
 #[test]
 fn a_plan_counts_uncompressed_bytes_at_the_observed_rate() {
-    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let mut cluster = CopyingCluster::new();
     let steps = vec![cluster.step(3, 4, 5)];
     assert_eq!(cluster.estimate(steps.clone(), 1), (50, 1 + 5));
     cluster.round(99);
@@ -270,7 +266,7 @@ fn a_plan_counts_uncompressed_bytes_at_the_observed_rate() {
 
 #[test]
 fn a_copy_that_began_under_an_earlier_leader_yields_no_rate() {
-    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let mut cluster = CopyingCluster::new();
     let change = cluster.begin_move();
     cluster.round(0);
     cluster.apply(Command::StepMove(change, MoveStep::Flip));
@@ -283,7 +279,7 @@ fn a_copy_that_began_under_an_earlier_leader_yields_no_rate() {
 
 #[test]
 fn only_moves_between_different_groups_overlap() {
-    let cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let cluster = CopyingCluster::new();
     for (to, moves, seconds) in [(4, 1, 12), (4, usize::MAX, 6), (2, usize::MAX, 12)] {
         let steps = vec![cluster.step(1, 2, 5), cluster.step(3, to, 5)];
         assert_eq!(cluster.estimate(steps, moves), (100, seconds));
@@ -292,7 +288,7 @@ fn only_moves_between_different_groups_overlap() {
 
 #[test]
 fn moves_share_the_slots_and_the_rate_limit_of_their_nodes() {
-    let cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let cluster = CopyingCluster::new();
     let [a, b] = cluster.groups_with_one_leader();
     let others = Vec::from_iter((1..=4).filter(|it| ![a, b].contains(it)));
     let one_sender = vec![cluster.step(a, others[0], 5), cluster.step(b, others[1], 5)];
@@ -310,7 +306,7 @@ fn moves_share_the_slots_and_the_rate_limit_of_their_nodes() {
 
 #[test]
 fn replica_copies_overlap_unless_they_share_a_node() {
-    let mut cluster = CopyingCluster::new(FormatLevel::Release0_6);
+    let mut cluster = CopyingCluster::new();
     join(&mut cluster.catalog, 5, 5);
     let [a, b] = cluster.groups_with_one_leader();
     let other = (1..=4).find(|it| ![a, b].contains(it)).unwrap();

@@ -1,6 +1,6 @@
 //! The unfinished work in the catalog, with its obstacles and their remedies.
 
-use caucus_ring::{FormatLevel, Group, NodeId, PendingChanges, VnodeMove};
+use caucus_ring::{Group, NodeId, PendingChanges, VnodeMove};
 
 use crate::catalog::{Catalog, Command, NodeChange};
 use crate::planner::{Blocker, group_name, receiving_groups};
@@ -44,7 +44,7 @@ pub(super) fn unfinished(
     decisions: &[Decision],
 ) -> Vec<WorkItem> {
     let (pending, placement) = (&catalog.pending(), catalog.placement());
-    if !pending.supports(FormatLevel::Moves) || catalog.groups().next().is_none() {
+    if catalog.groups().next().is_none() {
         return Vec::new();
     }
     let work = WorkInventory {
@@ -150,8 +150,7 @@ impl WorkInventory<'_> {
             return None;
         }
         let id = group.id;
-        let can_discard =
-            self.pending.supports(FormatLevel::Release0_5) && !self.catalog.owners().contains(&id);
+        let can_discard = !self.catalog.owners().contains(&id);
         let or_discard = |it: WorkObstacle| match can_discard {
             true => self.or_run(
                 it,
@@ -169,7 +168,7 @@ impl WorkInventory<'_> {
         // Replicas with a vote and an empty log cannot campaign. Only the delay reveals that state, so the work stays due.
         let why = "its only candidate for leader may be down".to_owned();
         let (why, mut remedy) = or_discard((why, format!("start {down}")));
-        if !can_discard && self.pending.supports(FormatLevel::Recovery) {
+        if !can_discard {
             remedy.push_str("; after a permanent loss, run `caucus group recover --all`");
         }
         Some((WorkState::Due, Blocker { what, why, remedy }))

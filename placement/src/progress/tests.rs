@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use caucus_api::placement::BlockedWork;
 use caucus_raft::Position;
-use caucus_ring::FormatLevel::{self, HoldsAndFollowing, Release0_5};
-use caucus_ring::{GroupId, NodeId, Ring, Rule, RuleEntry, Vnode};
+use caucus_ring::{GroupId, NodeId, ReplicaId, Ring, Rule, RuleEntry, Vnode};
 
 use super::WorkTracker;
 use crate::CatalogView;
@@ -26,8 +25,8 @@ struct OperatedCatalog {
 
 impl OperatedCatalog {
     /// The placement group and one data group are on the first three nodes.
-    fn new(nodes: u32, level: FormatLevel) -> OperatedCatalog {
-        let mut catalog = cluster_of(64, 3, 1, level);
+    fn new(nodes: u32) -> OperatedCatalog {
+        let mut catalog = cluster_of(64, 3, 1);
         let health = healthy(&catalog, &Weights::default());
         (4..=nodes).for_each(|id| join(&mut catalog, id, id));
         let mut cluster = OperatedCatalog { catalog, health };
@@ -120,8 +119,8 @@ impl OperatedCatalog {
         constraints.hold(&Proposal::new(Policy::Operator, String::new(), command))
     }
 
-    fn upgrade(&mut self) {
-        self.apply(Command::RaiseLevel(Release0_5.number()));
+    /// Runs the controller, which must leave no work blocked.
+    fn finish(&mut self) {
         self.settle();
         assert!(self.tracked(9999).blocked().is_empty());
     }
@@ -133,7 +132,7 @@ fn change(from: Option<u32>, to: Option<u32>) -> Command {
 }
 
 fn draining_one_of_seven() -> OperatedCatalog {
-    let mut cluster = OperatedCatalog::new(8, HoldsAndFollowing);
+    let mut cluster = OperatedCatalog::new(8);
     cluster.apply(Command::SetReplication(7));
     cluster.settle();
     cluster.drain(2);
@@ -141,11 +140,9 @@ fn draining_one_of_seven() -> OperatedCatalog {
 }
 
 #[test]
-fn one_of_seven_replicas_is_replaced_from_level_13() {
+fn one_of_seven_replicas_is_replaced() {
     let mut cluster = draining_one_of_seven();
-    assert_eq!(cluster.round().0, None);
-    assert_eq!(cluster.blocked()[0].remedy, "run `caucus cluster upgrade`");
-    cluster.upgrade();
+    cluster.finish();
     assert_eq!(cluster.nodes(GROUP), [1, 3, 4, 5, 6, 7, 8]);
     join(&mut cluster.catalog, 9, 9);
     assert!(cluster.catalog.refusal(&change(None, Some(9))).is_some());
@@ -154,6 +151,21 @@ fn one_of_seven_replicas_is_replaced_from_level_13() {
 #[test]
 fn a_rejected_repair_does_not_block_other_changes() {
     let mut cluster = draining_one_of_seven();
+    // A group with the last replica ID makes the catalog reject every new replica.
+    let Ok(Command::CreateGroups(mut groups)) = new_groups(&cluster.catalog, &cluster.health, 1)
+    else {
+        panic!("no group is planned");
+    };
+    groups[0].replicas[0].id = ReplicaId(u64::MAX - 1);
+    cluster.apply(Command::CreateGroups(groups));
+    cluster.apply(Command::ActivateGroup(GroupId(2)));
+    let (command, decisions) = cluster.round();
+    assert_eq!(command, None);
+    assert!(
+        decisions
+            .iter()
+            .any(|decision| decision.hold == Some(Hold::Rejected))
+    );
     cluster.apply(Command::SetReplication(5));
     cluster.settle();
     assert_eq!(cluster.nodes(GROUP).len(), 5);
@@ -163,7 +175,7 @@ fn a_rejected_repair_does_not_block_other_changes() {
 fn unfit_nodes_take_no_replicas() {
     let faults: [fn(&mut OperatedCatalog, u32); 2] = [OperatedCatalog::fill, OperatedCatalog::kill];
     for fault in faults {
-        let mut cluster = OperatedCatalog::new(5, Release0_5);
+        let mut cluster = OperatedCatalog::new(5);
         fault(&mut cluster, 4);
         assert!(cluster.hold(change(None, Some(4))).is_some());
         cluster.drain(2);
@@ -182,7 +194,7 @@ fn unfit_nodes_take_no_replicas() {
 
 #[test]
 fn a_target_that_fills_up_is_replaced_and_backs_off() {
-    let mut cluster = OperatedCatalog::new(5, Release0_5);
+    let mut cluster = OperatedCatalog::new(5);
     cluster.drain(2);
     cluster.apply(change(Some(2), Some(4)));
     cluster.fill(4);
@@ -195,7 +207,7 @@ fn a_target_that_fills_up_is_replaced_and_backs_off() {
 
 #[test]
 fn overflows_during_a_backoff_do_not_extend_it() {
-    let mut cluster = OperatedCatalog::new(5, Release0_5);
+    let mut cluster = OperatedCatalog::new(5);
     let mut tracker = WorkTracker::default();
     cluster.fill(4);
     for (seconds, end) in [(0, 10), (1, 10), (10, 30)] {
@@ -210,7 +222,7 @@ fn overflows_during_a_backoff_do_not_extend_it() {
 
 #[test]
 fn a_change_is_reported_when_its_target_dies_or_its_time_is_up() {
-    let mut cluster = OperatedCatalog::new(4, Release0_5);
+    let mut cluster = OperatedCatalog::new(4);
     cluster.apply(change(Some(2), Some(4)));
     assert_eq!(
         [1799, 1800].map(|now| cluster.tracked(now).blocked().len()),
@@ -228,24 +240,27 @@ fn a_change_is_reported_when_its_target_dies_or_its_time_is_up() {
 }
 
 #[test]
-fn the_removal_of_a_needed_voter_is_rolled_back_from_level_13() {
-    let mut cluster = OperatedCatalog::new(3, HoldsAndFollowing);
+fn the_removal_of_a_needed_voter_is_rolled_back() {
+    let mut cluster = OperatedCatalog::new(3);
     cluster.apply(Command::SetReplication(2));
     cluster.apply(change(Some(3), None));
     cluster.kill(2);
     let hold = Hold::NeededVoter(GROUP, NodeId(3));
     assert_eq!(cluster.hold(change(Some(3), None)), Some(hold));
-    let (group, number) = (GROUP, cluster.catalog.pending().replicas[&GROUP].number);
-    cluster.apply(Command::UndoReplicas(ChangeId { group, number }));
-    assert_eq!(cluster.round().0, None);
     assert_eq!(cluster.blocked()[0].why, hold.why());
-    cluster.upgrade();
+    let number = cluster.catalog.pending().replicas[&GROUP].number;
+    let undo = Command::UndoReplicas(ChangeId {
+        group: GROUP,
+        number,
+    });
+    assert_eq!(cluster.round().0, Some(undo));
+    cluster.finish();
     assert_eq!(cluster.nodes(GROUP), [1, 3]);
 }
 
 #[test]
 fn a_lower_factor_keeps_the_replica_that_has_space() {
-    let mut cluster = OperatedCatalog::new(3, Release0_5);
+    let mut cluster = OperatedCatalog::new(3);
     cluster.fill(1);
     cluster.fill(2);
     cluster.apply(Command::SetReplication(1));
@@ -254,25 +269,24 @@ fn a_lower_factor_keeps_the_replica_that_has_space() {
 }
 
 #[test]
-fn a_group_that_cannot_start_is_discarded_from_level_13() {
+fn a_group_that_cannot_start_is_discarded() {
     let group = GroupId(2);
     for command in [
         Command::EmptyGroup(group, true),
         Command::ChangeNode(NodeId(4), NodeChange::Drain),
     ] {
-        let mut cluster = OperatedCatalog::new(5, HoldsAndFollowing);
+        let mut cluster = OperatedCatalog::new(5);
         cluster.apply(new_groups(&cluster.catalog, &cluster.health, 1).unwrap());
         cluster.kill(4);
         cluster.kill(5);
         cluster.apply(command);
-        cluster.settle();
         assert_eq!(cluster.blocked()[0].what, "the start of group 2");
         let map = cluster.catalog.cluster_map().unwrap();
         assert_eq!(
             [0, 1, 2].map(|id| map.is_in_use(GroupId(id))),
             [true, true, false]
         );
-        cluster.upgrade();
+        cluster.finish();
         assert!(cluster.catalog.group(group).is_none());
     }
 }
@@ -280,26 +294,21 @@ fn a_group_that_cannot_start_is_discarded_from_level_13() {
 #[test]
 fn a_new_group_that_has_lost_its_candidate_has_a_remedy() {
     let group = GroupId(2);
-    for (level, command) in [
-        (Release0_5, "`caucus group remove 2`"),
-        (HoldsAndFollowing, "`caucus group recover --all`"),
-    ] {
-        let mut cluster = OperatedCatalog::new(5, level);
-        cluster.apply(new_groups(&cluster.catalog, &cluster.health, 1).unwrap());
-        cluster.kill(4);
-        assert!(cluster.blocked().is_empty());
-        let remedy = cluster.tracked(60).blocked()[0].remedy.clone();
-        assert!(remedy.starts_with("start node 4"), "{remedy}");
-        assert!(remedy.ends_with(command), "{remedy}");
-        cluster.apply(Command::EmptyGroup(group, true));
-        cluster.settle();
-        assert_eq!(cluster.catalog.group(group).is_none(), level == Release0_5);
-    }
+    let mut cluster = OperatedCatalog::new(5);
+    cluster.apply(new_groups(&cluster.catalog, &cluster.health, 1).unwrap());
+    cluster.kill(4);
+    assert!(cluster.blocked().is_empty());
+    let remedy = cluster.tracked(60).blocked()[0].remedy.clone();
+    assert!(remedy.starts_with("start node 4"), "{remedy}");
+    assert!(remedy.ends_with("`caucus group remove 2`"), "{remedy}");
+    cluster.apply(Command::EmptyGroup(group, true));
+    cluster.settle();
+    assert!(cluster.catalog.group(group).is_none());
 }
 
 #[test]
 fn the_controller_sees_work_that_starts_without_a_new_epoch() {
-    let (mut cluster, view) = (OperatedCatalog::new(4, Release0_5), CatalogView::new());
+    let (mut cluster, view) = (OperatedCatalog::new(4), CatalogView::new());
     for (index, change) in [(1, NodeChange::Drain), (2, NodeChange::DrainAndRemove)] {
         cluster.apply(Command::ChangeNode(NodeId(4), change));
         view.publish(&cluster.catalog, Position { term: 1, index });
@@ -311,7 +320,7 @@ fn the_controller_sees_work_that_starts_without_a_new_epoch() {
 fn commands_that_can_complete_are_accepted_on_impaired_nodes() {
     use NodeImpairment::{Corrupt, Low, Overdue, Stalled, StopReserved, Stopping};
     for impairment in [Low(1), Corrupt, Stalled, Stopping, Overdue, StopReserved] {
-        let mut cluster = OperatedCatalog::new(4, Release0_5);
+        let mut cluster = OperatedCatalog::new(4);
         cluster.health.awaits_reports = true;
         cluster.impair(&[4], impairment);
         cluster.apply(new_groups(&cluster.catalog, &cluster.health, 1).unwrap());
@@ -332,7 +341,7 @@ fn commands_that_can_complete_are_accepted_on_impaired_nodes() {
 fn a_drain_uses_a_low_disk_as_the_last_resort_if_the_replica_fits() {
     for (last_low, bytes, expected) in [(4, 10, [1, 3, 5]), (5, 10, [1, 3, 4]), (5, 200, [1, 2, 3])]
     {
-        let mut cluster = OperatedCatalog::new(5, Release0_5);
+        let mut cluster = OperatedCatalog::new(5);
         cluster.impair(&[1, 2, 3, 4, last_low], NodeImpairment::Low(100));
         cluster.store(bytes);
         cluster.drain(2);
@@ -344,7 +353,7 @@ fn a_drain_uses_a_low_disk_as_the_last_resort_if_the_replica_fits() {
 
 #[test]
 fn a_drain_waits_until_the_replica_fits_above_the_reserve() {
-    let mut cluster = OperatedCatalog::new(5, Release0_5);
+    let mut cluster = OperatedCatalog::new(5);
     cluster.store(100 << 20);
     cluster.health.headroom = [4, 5].map(|id| (NodeId(id), 99 << 20)).into();
     assert_eq!(cluster.hold(change(Some(2), Some(4))), None);
@@ -362,7 +371,7 @@ fn a_drain_waits_until_the_replica_fits_above_the_reserve() {
 
 #[test]
 fn a_reserved_stop_delays_a_drain_but_blocks_no_running_copy() {
-    let mut cluster = OperatedCatalog::new(4, Release0_5);
+    let mut cluster = OperatedCatalog::new(4);
     cluster.impair(&[4], NodeImpairment::StopReserved);
     cluster.apply(change(Some(2), Some(4)));
     assert!(cluster.blocked().is_empty());
@@ -376,7 +385,7 @@ fn a_reserved_stop_delays_a_drain_but_blocks_no_running_copy() {
 
 #[test]
 fn the_time_limit_of_a_copy_grows_with_its_size() {
-    let mut cluster = OperatedCatalog::new(4, Release0_5);
+    let mut cluster = OperatedCatalog::new(4);
     cluster.store(10_000 << 20);
     cluster.apply(change(Some(2), Some(4)));
     let counts = [11_799, 11_800].map(|now| cluster.tracked(now).blocked().len());
@@ -384,15 +393,11 @@ fn the_time_limit_of_a_copy_grows_with_its_size() {
 }
 
 #[test]
-fn a_rebuild_leaves_a_failed_node_from_level_13() {
+fn a_rebuild_leaves_a_failed_node() {
     let faults: [fn(&mut OperatedCatalog, u32); 2] = [OperatedCatalog::fill, OperatedCatalog::kill];
     for fault in faults {
-        for (level, failed, rejoins) in [
-            (HoldsAndFollowing, 3, true),
-            (Release0_5, 3, false),
-            (Release0_5, 4, true),
-        ] {
-            let mut cluster = OperatedCatalog::new(4, level);
+        for (failed, rejoins) in [(3, false), (4, true)] {
+            let mut cluster = OperatedCatalog::new(4);
             let record = cluster.catalog.group(GROUP).unwrap();
             let (group, replica) = (GROUP, record.replica_on(NodeId(3)).unwrap().id);
             cluster.apply(Command::Rebuild(Rebuild {
@@ -418,7 +423,6 @@ fn a_rebuild_leaves_a_failed_node_from_level_13() {
 #[test]
 fn the_eighth_replica_can_be_rolled_back() {
     let mut cluster = draining_one_of_seven();
-    cluster.apply(Command::RaiseLevel(Release0_5.number()));
     cluster.apply(change(Some(2), Some(8)));
     cluster.fill(8);
     cluster.settle();
@@ -427,7 +431,7 @@ fn the_eighth_replica_can_be_rolled_back() {
 
 #[test]
 fn a_silent_learner_does_not_count_against_the_quorum() {
-    let mut cluster = OperatedCatalog::new(4, Release0_5);
+    let mut cluster = OperatedCatalog::new(4);
     cluster.apply(change(Some(3), Some(4)));
     let live = [1, 2].map(NodeId).into();
     assert!(crate::planner::unready_groups(&cluster.catalog, &live).is_empty());
@@ -435,7 +439,7 @@ fn a_silent_learner_does_not_count_against_the_quorum() {
 
 #[test]
 fn a_new_leader_blames_no_node_for_a_waiting_plan() {
-    let mut cluster = OperatedCatalog::new(3, Release0_5);
+    let mut cluster = OperatedCatalog::new(3);
     cluster.apply(Command::Pause(false));
     cluster.health.reporting.clear();
     let constraints = Constraints::new(&cluster.catalog, &cluster.health, PlannerLimits::default());
@@ -449,7 +453,7 @@ fn a_new_leader_blames_no_node_for_a_waiting_plan() {
 
 #[test]
 fn a_stuck_move_names_the_rule_change_behind_it() {
-    let catalog = cluster_of(64, 3, 2, Release0_5);
+    let catalog = cluster_of(64, 3, 2);
     let health = healthy(&catalog, &Weights::default());
     let mut cluster = OperatedCatalog { catalog, health };
     cluster.apply(vnode_move(&cluster.catalog, 1, 2));

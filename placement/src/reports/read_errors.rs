@@ -79,14 +79,13 @@ fn report_of<'a>(
 
 #[cfg(test)]
 mod tests {
-    use caucus_ring::FormatLevel;
 
     use super::*;
     use crate::planner::scaling_tests::cluster_of;
 
     #[test]
     fn an_unreadable_leader_yields_to_a_healthy_voter_and_receives_no_leadership() {
-        let catalog = cluster_of(64, 3, 1, FormatLevel::Release0_6);
+        let catalog = cluster_of(64, 3, 1);
         let group = catalog.groups().next().unwrap();
         let mut unreadable = UnreadableReplicas::default();
         // Each step has the minute, the failing nodes, the successor of node 1, and the number of nodes that can lead.

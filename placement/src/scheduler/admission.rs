@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use caucus_ring::{
-    FormatLevel, GroupId, GroupState, NodeId, PendingChanges, PlannedMove, SplitMode,
-};
+use caucus_ring::{GroupId, GroupState, NodeId, PendingChanges, PlannedMove, SplitMode};
 
 use super::policy::{Condition, StoppedBy};
 use super::slots::CAUTIOUS_COPIES_MAX;
@@ -106,7 +104,7 @@ impl<'a> Constraints<'a> {
     pub(crate) fn hold(&self, proposal: &Proposal) -> Option<Hold> {
         let (action, rules) = (&proposal.action, proposal.policy.rules());
         if proposal.policy == Policy::Operator {
-            // The catalog itself rejects a command that the format level or a running move forbids.
+            // The catalog itself rejects a command that a running move forbids.
             return self.pin(proposal).or_else(|| self.fitness(action));
         }
         let waits = |conditions: &[Condition]| {
@@ -133,9 +131,6 @@ impl<'a> Constraints<'a> {
     fn safety(&self, action: &Action) -> Option<Hold> {
         match action {
             Action::Transfer { .. } => None,
-            Action::Command(_) if !self.pending.supports(FormatLevel::Moves) => {
-                Some(Hold::FormatLevel)
-            }
             Action::Command(command)
                 if (self.catalog.accounts().following().is_active || self.health.is_deposing)
                     && matches!(

@@ -37,7 +37,6 @@ impl ZonedCluster {
             limits: PlannerLimits::default(),
         };
         cluster.join(1..=nodes);
-        cluster.apply(Command::RaiseLevel(FormatLevel::LATEST.number()));
         let groups = planner::initial(&cluster.catalog, &cluster.health.usable).unwrap();
         cluster.apply(Command::CreateGroups(groups));
         cluster.catalog = settled(&cluster.catalog);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
-use caucus_ring::{FormatLevel, GroupId, GroupState, PlannedMove, Vnode, VnodeSet};
+use caucus_ring::{GroupId, GroupState, PlannedMove, Vnode, VnodeSet};
 
 use super::{Constraints, Decision, Health, Hold, Policy, Timers, admit, proposals};
 use crate::catalog::{
@@ -95,7 +95,7 @@ pub(crate) fn forecast_until(
     let constraints = Constraints::new(catalog, health, limits);
     let current = decisions(&start, health, &constraints, limits.is_auto);
     let proceeds = current.iter().any(|it| it.hold.is_none_or(Hold::is_queued));
-    // Below format level 13, only this text announces a change of the number of groups.
+    // A blocked change of the number of groups may have no steps, so only this text announces it.
     let is_relevant =
         |it: &&Decision| steps.changes() > 0 || !is_forecast(it.proposal.policy, false);
     let held = current.iter().find(is_relevant).filter(|_| !proceeds);
@@ -120,12 +120,11 @@ fn simulate(
     steps: &mut PlanSteps,
     is_cancelled: &dyn Fn() -> bool,
 ) {
-    let scales_groups = limits.is_auto && future.pending().supports(FormatLevel::Release0_5);
     let repair = |it: &Catalog| super::repair(it, health, limits);
     for _ in (0..PLAN_STEPS_MAX / 2).take_while(|_| !is_cancelled()) {
         let next = match repair(future) {
             Some(command) => Some((Policy::Repair, command)),
-            None => first_admitted(future, health, scales_groups),
+            None => first_admitted(future, health, limits.is_auto),
         };
         match next {
             None => return,
@@ -239,11 +238,8 @@ fn settle(future: &mut Catalog) {
     });
     let starting = future.groups().filter(|it| it.state != GroupState::Active);
     let begun = Vec::from_iter(starting.map(|it| Command::ActivateGroup(it.id)));
-    let free = [
-        Command::RaiseLevel(FormatLevel::Moves.number()),
-        Command::Pause(false),
-    ];
-    for command in free.into_iter().chain(replicas).chain(moves).chain(begun) {
+    future.apply(Command::Pause(false));
+    for command in replicas.chain(moves).chain(begun) {
         future.apply(command);
     }
     if let Some(change) = &pending.rules.change {

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use caucus_ring::{FormatLevel, GroupId, Ring};
+use caucus_ring::{GroupId, Ring};
 
 use super::tests::healthy;
 use super::{CopySlots, Health, Timers, forecast_until, proposals};
@@ -13,7 +13,7 @@ use crate::planner::{PlannerLimits, Weights};
 
 /// Returns a cluster with two groups per node, after as many new nodes have joined.
 fn doubled(vnodes: u32, nodes: u32) -> (Catalog, Health) {
-    let mut catalog = cluster_of(vnodes, nodes, 2 * nodes, FormatLevel::LATEST);
+    let mut catalog = cluster_of(vnodes, nodes, 2 * nodes);
     (nodes + 1..=2 * nodes).for_each(|id| join(&mut catalog, id, id));
     let weights = Weights::new(&Ring::new(vnodes).unwrap(), &Default::default(), &[], 1);
     let health = healthy(&catalog, &weights);

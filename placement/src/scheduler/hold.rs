@@ -6,13 +6,12 @@ use caucus_ring::{GroupId, NodeId};
 
 use super::policy::Condition;
 use super::{Action, Decision, NodeImpairment, Policy};
-use crate::catalog::{Command, GroupFault, Refusal, ScaleGroups};
+use crate::catalog::{Command, ScaleGroups};
 use crate::planner::Blocker;
 
 /// The reason why a proposal is not admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hold {
-    FormatLevel,
     /// A replica has the last copy of lost writes, and a move could destroy it.
     LostWrites,
     /// The replicas of the group differ, and a change could spread the wrong one.
@@ -87,7 +86,6 @@ impl Hold {
 
     pub(crate) fn why(self) -> String {
         let text = match self {
-            Hold::FormatLevel => "the cluster's format level does not support moves",
             Hold::LostWrites => "a node has the last copy of lost writes",
             Hold::Disputed(group) => return format!("the replicas of group {group} differ"),
             Hold::Following => caucus_api::standby::FOLLOWS_ANOTHER_STORE,
@@ -193,24 +191,9 @@ impl Decision {
             && self.hold.is_some_and(|hold| !hold.is_queued())
     }
 
-    fn remedy_of_refusal(&self) -> &'static str {
-        match self.refusal {
-            // Format level 13 has room for the successor of one of seven replicas.
-            Some(
-                Refusal::Level { .. }
-                | Refusal::Group {
-                    fault: GroupFault::ReplicaCount(_),
-                    ..
-                },
-            ) => "caucus cluster upgrade",
-            Some(_) | None => "",
-        }
-    }
-
     fn remedy(&self, hold: Hold) -> String {
         let text = match (hold, self.proposal.policy) {
-            (Hold::Rejected, _) => self.remedy_of_refusal(),
-            (Hold::FormatLevel, _) => "caucus cluster upgrade",
+            (Hold::Rejected, _) => "",
             (Hold::LostWrites | Hold::Disputed(_), _) => "caucus cluster status",
             (Hold::Following, _) => "caucus follow status",
             (Hold::Pinned, _) => "caucus pin PREFIX --undo",

@@ -5,14 +5,13 @@ use std::time::Duration;
 use caucus_api::placement::plan_status::PlanState::{
     self, Aborted, Completed, Running, Superseded,
 };
-use caucus_ring::{FormatLevel, GroupId, NodeId, PlannedMove, Ring, Vnode};
+use caucus_ring::{GroupId, NodeId, PlannedMove, Ring, Vnode};
 
 use super::forecast::settled;
 use super::tests::{healthy, next_of};
 use super::{Decision, Health, Hold, Policy, Timers, forecast, schedule};
 use crate::catalog::{
-    Catalog, ChangeReplicas, Command, CommandOutput, MoveStep, NodeChange, Plan, PlanCommand,
-    PlanSteps,
+    Catalog, ChangeReplicas, Command, CommandOutput, MoveStep, NodeChange, PlanCommand, PlanSteps,
 };
 use crate::planner::scaling_tests::{cluster_of, join};
 use crate::planner::{self, PlannerLimits, VnodeLoad, Weights};
@@ -89,7 +88,7 @@ fn step(catalog: &Catalog, from: u32, to: u32, count: usize) -> PlannedMove {
 }
 
 fn cluster() -> Catalog {
-    cluster_of(256, 3, 3, FormatLevel::Release0_5)
+    cluster_of(256, 3, 3)
 }
 
 #[test]
@@ -325,23 +324,6 @@ fn a_planned_removal_waits_for_reports_from_the_remaining_replicas() {
         let command = next_of(&[Policy::PlannedReplicas], &catalog, &nodes, limits);
         assert_eq!(command.is_some(), starts);
     }
-}
-
-#[test]
-fn the_upgrade_to_level_13_adopts_the_queued_moves() {
-    let mut catalog = cluster_of(256, 3, 3, FormatLevel::HoldsAndFollowing);
-    let (epoch, moves) = (catalog.epoch(), vec![step(&catalog, 1, 2, 3)]);
-    apply(&mut catalog, Command::Plan(Plan { epoch, moves }));
-    let refused = catalog.apply(Command::Plans(PlanCommand::Abort));
-    assert!(refused.answer.is_err());
-    assert_eq!(catalog.plans().count(), 0);
-    apply(
-        &mut catalog,
-        Command::RaiseLevel(FormatLevel::Release0_5.number()),
-    );
-    let id = catalog.plans().next().unwrap().id;
-    run(&mut catalog, false);
-    assert_eq!(state(&catalog, id), Completed);
 }
 
 #[test]

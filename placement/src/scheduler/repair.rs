@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use caucus_api::placement::plan_status::PlanOrigin;
-use caucus_ring::{FormatLevel, Group, GroupId, GroupState, NodeId, PendingChanges};
+use caucus_ring::{Group, GroupId, GroupState, NodeId, PendingChanges};
 
 use super::{CopySlots, Health, Hold};
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, MoveStep};
@@ -32,7 +32,6 @@ impl RepairCandidate {
 }
 
 /// Aborts a move that would delete keys from all replicas of a disputed group, unless an operator has started it directly.
-/// Below format level 13, the catalog does not record who has started a move.
 pub(crate) fn abort_disputed_move(catalog: &Catalog, health: &Health) -> Option<Command> {
     let is_direct = |from: GroupId| {
         let mut direct = catalog
@@ -44,8 +43,7 @@ pub(crate) fn abort_disputed_move(catalog: &Catalog, health: &Health) -> Option<
     let mut moves = pending.moves.iter().filter(|(_, it)| !it.is_flipped);
     let (number, _) =
         moves.find(|(_, it)| health.disputed.contains(&it.from) && !is_direct(it.from))?;
-    let abort = Command::StepMove(*number, MoveStep::Abort);
-    pending.supports(FormatLevel::Release0_5).then_some(abort)
+    Some(Command::StepMove(*number, MoveStep::Abort))
 }
 
 /// Returns the first of the [`repairs`] that can start, and that the catalog accepts.
@@ -64,8 +62,7 @@ pub(crate) fn repairs<'a>(
 ) -> impl Iterator<Item = (Command, Option<Hold>)> + 'a {
     let (pending, placement) = (catalog.pending(), catalog.placement());
     let slots = CopySlots::new(catalog, &pending, health, limits);
-    let groups = placement.iter().chain(catalog.groups());
-    let groups = Vec::from_iter(groups.filter(|_| pending.supports(FormatLevel::Moves)));
+    let groups = Vec::from_iter(placement.iter().chain(catalog.groups()));
     let rollbacks = groups
         .iter()
         .filter_map(|it| rollback(catalog, it, &pending, health));
@@ -160,7 +157,7 @@ fn rollback(
                 || pending.draining.contains(&node)
                 || health.overflowing(catalog, group, change).is_some()
         }
-        None => pending.supports(FormatLevel::Release0_5) && health.needs_voter(group, node),
+        None => health.needs_voter(group, node),
     };
     is_due.then_some(Command::UndoReplicas(ChangeId {
         group: group.id,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_api::placement::{DiskReport, NodeStatus};
-use caucus_ring::{FormatLevel, GroupId, NodeId, Ring, Vnode};
+use caucus_ring::{GroupId, NodeId, Ring, Vnode};
 
 use super::policy::Condition;
 use super::tests::{healthy, vnode_move};
@@ -71,8 +71,6 @@ fn a_running_copy_to_the_same_node_counts() {
 #[test]
 fn a_plan_that_waits_for_space_lets_replicas_move() {
     let mut catalog = serving(64, 4);
-    let raise = Command::RaiseLevel(FormatLevel::Release0_5.number());
-    catalog.apply(raise).answer.unwrap();
     let begin = vnode_move(&catalog, 1, 2);
     let Command::BeginMove(step) = begin.clone() else {
         panic!("the command does not start a vnode move");

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use caucus_ring::{
-    FormatLevel, GroupId, NodeId, PlannedMove, Revision, Ring, Roles, Rule, RuleEntry, Vnode,
-    VnodeSet,
+    GroupId, NodeId, PlannedMove, Revision, Ring, Roles, Rule, RuleEntry, Vnode, VnodeSet,
 };
 
 use super::policy::Condition;
@@ -422,8 +421,6 @@ fn the_closing_scan_of_a_rule_change_has_its_own_timeout() {
 #[test]
 fn a_stop_reservation_expires_after_its_last_renewal() {
     let (mut catalog, mut timers) = (serving(64, 4), Timers::default());
-    let level = Command::RaiseLevel(FormatLevel::LATEST.number());
-    catalog.apply(level).answer.unwrap();
     for times in [[0, 59], [60, 119]] {
         catalog
             .apply(Command::ReserveStop(NodeId(1), 60))
@@ -441,8 +438,6 @@ fn a_stop_reservation_expires_after_its_last_renewal() {
 #[test]
 fn a_dispute_holds_and_aborts_all_key_moves_except_direct_ones() {
     let (mut catalog, limits) = (serving(64, 4), PlannerLimits::default());
-    let raise = Command::RaiseLevel(FormatLevel::Release0_5.number());
-    catalog.apply(raise).answer.unwrap();
     let mut health = healthy(&catalog, &Weights::default());
     health.disputed = [GroupId(1)].into();
     let held = Some(Hold::Disputed(GroupId(1)));

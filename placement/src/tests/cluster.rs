@@ -12,13 +12,15 @@ use caucus_peer::{
     Frame, Handler, Hello, Link, Peers, PeersOptions, ServerOptions, Service, TcpNet, serve,
 };
 use caucus_raft::{Directory, Group, Host, HostParts, Inbox, Options};
-use caucus_ring::ClusterMap;
+use caucus_ring::{ClusterMap, FormatLevel};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::catalog::Command;
 use crate::planner::PlannerLimits;
+use crate::propose::propose;
 use crate::{Bootstrap, Placement, PlacementParts, Voter, liveness, machine};
 
 const CLUSTER: &str = "test";
@@ -103,6 +105,21 @@ pub(super) async fn start(
     let replicas = addrs.keys().map(|node| (replica(*node), *node)).collect();
     members[&1].group.initialize(replicas).await.unwrap();
     members
+}
+
+/// Starts a placement group that serves without registered nodes.
+pub(super) async fn start_serving(engines: &[MemoryEngine]) -> BTreeMap<u32, PlacementTestNode> {
+    let members = start(engines, 1).await;
+    let node = &members[&leader(&members).await];
+    map_at(&client(&members), &node.addr, |_| true).await;
+    log(node, Command::RaiseLevel(FormatLevel::LATEST.number())).await;
+    members
+}
+
+/// Proposes a command on the leader, and waits until the catalog has accepted it.
+pub(super) async fn log(node: &PlacementTestNode, command: Command) {
+    let term = node.group.leadership().term;
+    propose(&node.group, term, &command).await.unwrap();
 }
 
 impl PlacementTestNode {
@@ -230,7 +247,7 @@ pub(super) async fn register(
         shard: true,
         router: true,
         placement: node <= 3,
-        level: 1,
+        level: FormatLevel::LATEST.number(),
     });
     match call_placement(client, body).await {
         PlacementResponseBody::Registered(registered) => {

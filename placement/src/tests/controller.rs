@@ -13,11 +13,15 @@ use crate::scheduler::tests::keep_group_count;
 use crate::scheduler::{self, Constraints, Health, Hold, Policy, Proposal, Timers};
 use crate::{Bootstrap, Voter};
 
-fn decide(catalog: &Catalog, health: &Health, beginning: &ClusterInitSettings) -> Option<Command> {
+pub(super) fn decide(
+    catalog: &Catalog,
+    health: &Health,
+    beginning: &ClusterInitSettings,
+) -> Option<Command> {
     controller::decide(catalog, health, beginning, PlannerLimits::default()).0
 }
 
-fn beginning() -> ClusterInitSettings {
+pub(super) fn beginning() -> ClusterInitSettings {
     ClusterInitSettings {
         cluster_id: ClusterId([9; 16]),
         voters: (1..=3)
@@ -37,7 +41,7 @@ fn beginning() -> ClusterInitSettings {
     }
 }
 
-fn node(id: u32, shard: bool) -> Command {
+pub(super) fn node(id: u32, shard: bool) -> Command {
     Command::RegisterNode(RegisterNode {
         id: NodeId(id),
         storage: StorageUuid([id as u8; 16]),
@@ -56,7 +60,10 @@ fn node(id: u32, shard: bool) -> Command {
 fn controller_creates_the_cluster_then_the_groups_then_idles() {
     let (beginning, mut catalog) = (beginning(), Catalog::new());
     let health = |usable: BTreeSet<NodeId>| Health {
-        levels: usable.iter().map(|node| (*node, 1)).collect(),
+        levels: usable
+            .iter()
+            .map(|node| (*node, FormatLevel::LATEST.number()))
+            .collect(),
         usable,
         ..Health::default()
     };
@@ -87,6 +94,9 @@ fn controller_creates_the_cluster_then_the_groups_then_idles() {
         early, None,
         "the controller waits for the nodes' format levels"
     );
+    let raise = decide(&catalog, &all, &beginning).unwrap();
+    assert!(matches!(raise, Command::RaiseLevel(_)), "{raise:?}");
+    catalog.apply(raise).answer.unwrap();
     let create = decide(&catalog, &all, &beginning).unwrap();
     match &create {
         Command::CreateGroups(groups) => assert_eq!(groups.len(), 4),
@@ -385,16 +395,9 @@ fn settle(catalog: &mut Catalog, silent_nodes: &[u32]) {
     }
 }
 
-fn upgraded() -> Catalog {
-    let mut catalog = grown();
-    let raise = Command::RaiseLevel(FormatLevel::LATEST.number());
-    catalog.apply(raise).answer.unwrap();
-    catalog
-}
-
 #[test]
 fn a_replacement_is_reversed_when_the_old_disk_returns() {
-    let mut catalog = upgraded();
+    let mut catalog = grown();
     register_at(&mut catalog, 5, 2, Roles::ALL);
     // The replacement is recorded, and the first replica starts to move.
     for _ in 0..2 {
@@ -409,7 +412,7 @@ fn a_replacement_is_reversed_when_the_old_disk_returns() {
 
 #[test]
 fn a_node_with_only_the_placement_role_is_replaced_at_its_address() {
-    let mut catalog = upgraded();
+    let mut catalog = grown();
     let roles = Roles {
         placement: true,
         ..Roles::default()
@@ -433,7 +436,7 @@ fn a_node_with_only_the_placement_role_is_replaced_at_its_address() {
 
 #[test]
 fn corrupt_replicas_are_rebuilt_within_the_limit_of_changes() {
-    let mut catalog = upgraded();
+    let mut catalog = grown();
     let first = |group: &caucus_ring::Group| Some((group.id, group.replica_on(NodeId(1))?.id));
     let health = Health {
         to_rebuild: catalog.groups().filter_map(first).collect(),
@@ -478,7 +481,7 @@ fn balancing_skips_silent_nodes_and_possible_replacements() {
 
 #[test]
 fn a_node_with_the_last_copy_of_lost_writes_keeps_its_replicas() {
-    let mut catalog = upgraded();
+    let mut catalog = grown();
     catalog.apply(Command::Pause(false)).answer.unwrap();
     register_at(&mut catalog, 5, 5, Roles::ALL);
     keep_group_count(&mut catalog);
@@ -500,7 +503,7 @@ fn a_node_with_the_last_copy_of_lost_writes_keeps_its_replicas() {
 
 #[test]
 fn a_disputed_group_changes_only_on_request() {
-    let mut catalog = upgraded();
+    let mut catalog = grown();
     catalog.apply(Command::Pause(false)).answer.unwrap();
     register_at(&mut catalog, 5, 5, Roles::ALL);
     keep_group_count(&mut catalog);

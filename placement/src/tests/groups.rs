@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use caucus_accounts::{Change, ChangeEnvelope, FollowCommand, FollowEnvelope};
 use caucus_api::placement::error::Code;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{
@@ -14,12 +13,12 @@ use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_engine::memory::MemoryEngine;
 use caucus_node_client::{PlacementClient, PlacementError};
 use caucus_ring::{FormatLevel, GroupId, GroupState};
-use prost::Message as _;
 
 use super::cluster::{
-    LIMIT, PlacementTestNode, call_placement, client, leader, map_at, peers, register, start,
+    LIMIT, PlacementTestNode, call_placement, client, leader, log, map_at, peers, register, start,
+    start_serving,
 };
-use crate::catalog::{Command, Refusal};
+use crate::catalog::Command;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_node_becomes_a_cluster() {
@@ -52,7 +51,7 @@ async fn one_node_becomes_a_cluster() {
             PlacementResponseBody::Activated(Activated {})
         );
     }
-    let active = map_at(&client, &addr, |map| map.epoch().0 == 4).await;
+    let active = map_at(&client, &addr, |map| map.epoch().0 == 5).await;
     let state = active.group(GroupId(1)).unwrap().state;
     assert_eq!(state, GroupState::Active);
 }
@@ -180,6 +179,7 @@ async fn register_is_refused(client: &PlacementClient, members: &BTreeMap<u32, P
         peer_addr: "n:1".to_owned(),
         client_addr: "n:2".to_owned(),
         shard: true,
+        level: FormatLevel::LATEST.number(),
         ..Default::default()
     });
     let deadline = tokio::time::Instant::now() + LIMIT;
@@ -212,7 +212,7 @@ async fn replica_is_not_moved_to_a_new_node_at_the_address_of_another() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_early_removal_of_a_dead_node_reports_its_silence() {
-    let members = start(&[MemoryEngine::new()], 1).await;
+    let members = start_serving(&[MemoryEngine::new()]).await;
     let client = client(&members);
     for node in [1, 4] {
         register(&client, &members, node).await;
@@ -254,11 +254,7 @@ async fn concurrent_drains_leave_enough_nodes_for_a_raised_factor() {
         });
         call_placement(&client, body).await;
     }
-    let raise = Command::RaiseLevel(FormatLevel::LATEST.number());
-    for command in [raise, Command::SetReplication(5)] {
-        let proposed = member.placement.try_propose(&command).await;
-        assert!(matches!(proposed, Ok(Ok(_))), "{command:?}: {proposed:?}");
-    }
+    log(member, Command::SetReplication(5)).await;
     let drain = async |node| {
         let report = Report {
             node,
@@ -280,40 +276,13 @@ async fn concurrent_drains_leave_enough_nodes_for_a_raised_factor() {
     assert_eq!(refusals, ["", "too_few_nodes"]);
 }
 
-/// In this cluster of level 1, the catalog's own refusal would name a lower level than 13.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_of_level_13_are_refused_before_their_proposal() {
-    let members = start(&[MemoryEngine::new()], 1).await;
-    register(&client(&members), &members, 1).await;
-    let restore = ChangeEnvelope {
-        change: Some(Change::RestoreRun(Default::default())),
-    };
-    let adopt = FollowEnvelope {
-        driver: 0,
-        command: Some(FollowCommand::AdoptIdentity(Default::default())),
-    };
-    for operation in [
-        Some(Operation::ChangeAccounts(restore.encode_to_vec().into())),
-        Some(Operation::Follow(adopt.encode_to_vec().into())),
-    ] {
-        let response = members[&1].placement.operate(Operate { operation }).await;
-        let Ok(PlacementResponseBody::OperationResult(result)) = &response else {
-            panic!("{response:?}");
-        };
-        let refusal = Refusal::Level {
-            needed: 13,
-            level: result.level,
-        };
-        assert_eq!(result.detail, refusal.to_string());
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_step_of_a_move_does_not_wait_for_the_log() {
     let engines = [MemoryEngine::new()];
     let members = start(&engines, 1).await;
     let client = client(&members);
     register(&client, &members, 0).await;
+    map_at(&client, &members[&1].addr, |map| map.has_owners()).await;
     engines[0].hold_syncs();
     let restart = |number: u64| {
         PlacementRequestBody::MoveReport(MoveReport {

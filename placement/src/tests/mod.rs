@@ -5,6 +5,7 @@ mod bytes;
 mod cluster;
 mod compute;
 mod controller;
+mod floor;
 mod grants;
 mod groups;
 mod oracle;

@@ -8,16 +8,16 @@ use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_engine::memory::MemoryEngine;
 use caucus_node_client::PlacementClient;
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 use caucus_sync::watch;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::cluster::{
-    LIMIT, PlacementTestNode, call_placement, client, leader, map_at, register, replica, start,
+    LIMIT, PlacementTestNode, call_placement, client, leader, log, map_at, register, replica,
+    start, start_serving,
 };
 use crate::catalog::Command;
 use crate::oracle::{OracleError, OracleRequest};
-use crate::propose::propose;
 
 /// The number of blocks that each client requests sequentially.
 const ROUNDS: u32 = 200;
@@ -51,7 +51,7 @@ async fn last_granted(client: &PlacementClient) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_replica_resumes_above_its_ceiling() {
     let engine = MemoryEngine::new();
-    let members = start(std::slice::from_ref(&engine), 1).await;
+    let members = start_serving(std::slice::from_ref(&engine)).await;
     let client_before = client(&members);
     assert_eq!(last_granted(&client_before).await, 1);
     assert_eq!(block(&client_before, 5).await, 2);
@@ -76,15 +76,15 @@ async fn restarted_replica_resumes_above_its_ceiling() {
     let catalog = members[&1].placement.view().catalog();
     assert_eq!(
         catalog.epoch().0,
-        1,
-        "the cluster was initialized exactly once"
+        2,
+        "the cluster was initialized and raised exactly once"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn early_grant_needs_two_voters_in_the_oracles_term() {
     let engines: Vec<MemoryEngine> = (0..3).map(|_| MemoryEngine::new()).collect();
-    let members = start(&engines, 3).await;
+    let members = start_serving(&engines).await;
     let client = client(&members);
     // An early grant fails until all replicas know the leader, and during an election.
     let complete_both = async || loop {
@@ -143,7 +143,7 @@ async fn request_blocks(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn grants_increase_across_leader_changes() {
     let engines: Vec<MemoryEngine> = (0..3).map(|_| MemoryEngine::new()).collect();
-    let mut members = start(&engines, 3).await;
+    let mut members = start_serving(&engines).await;
     let (granted, mut progress) = watch::channel(0);
     let granted = Arc::new(granted);
     // The permits reserve requests for each leader, however late this thread is scheduled.
@@ -190,7 +190,7 @@ async fn grants_increase_across_leader_changes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pending_map_request_returns_on_leader_change() {
     let engines: Vec<MemoryEngine> = (0..3).map(|_| MemoryEngine::new()).collect();
-    let members = start(&engines, 3).await;
+    let members = start_serving(&engines).await;
     let first = leader(&members).await;
     let (before, client) = (members[&first].group.leadership().term, client(&members));
     let other = *members.keys().find(|id| **id != first).unwrap();
@@ -221,7 +221,7 @@ async fn skipped_revisions_are_never_granted() {
     let engine = MemoryEngine::new();
     let mut last = 0;
     for skip_to in [1 << 50, 7] {
-        let members = start(std::slice::from_ref(&engine), 1).await;
+        let members = start_serving(std::slice::from_ref(&engine)).await;
         let client = client(&members);
         let skip = LastGranted {
             skip_to,
@@ -241,7 +241,7 @@ async fn skipped_revisions_are_never_granted() {
 async fn a_store_keeps_its_first_revision_through_elections_until_the_first_grant() {
     let engine = MemoryEngine::new();
     for (is_empty, grants) in [(true, false), (true, false), (true, true), (false, false)] {
-        let members = start(std::slice::from_ref(&engine), 1).await;
+        let members = start_serving(std::slice::from_ref(&engine)).await;
         let client = client(&members);
         assert_eq!(last_granted(&client).await == 1, is_empty);
         // This entry gives a raise the time to reach the log.
@@ -262,8 +262,6 @@ async fn a_new_term_consumes_no_retained_revisions() {
     let before = client(&members);
     register(&before, &members, 1).await;
     map_at(&before, &members[&1].addr, |map| map.has_owners()).await;
-    let level = FormatLevel::Release0_5.number();
-    log(&members[&1], Command::RaiseLevel(level)).await;
     let first = block(&before, 20).await;
     for _ in 0..3 {
         members.remove(&1).unwrap().stop().await;
@@ -276,11 +274,6 @@ async fn a_new_term_consumes_no_retained_revisions() {
         block(&after, 1).await;
     }
     members.remove(&1).unwrap().stop().await;
-}
-
-async fn log(node: &PlacementTestNode, command: Command) {
-    let term = node.group.leadership().term;
-    propose(&node.group, term, &command).await.unwrap();
 }
 
 async fn log_follow(node: &PlacementTestNode, command: FollowCommand) {
@@ -313,7 +306,6 @@ async fn a_follower_grants_nothing_and_continues_above_its_frontier() {
     for group in map.groups() {
         log(node, Command::ActivateGroup(group.id)).await;
     }
-    log(node, Command::RaiseLevel(FormatLevel::LATEST.number())).await;
     assert_eq!(block(&before, 1).await, 2);
 
     // The revisions that remain below the ceiling are discarded.
@@ -339,7 +331,7 @@ async fn a_follower_grants_nothing_and_continues_above_its_frontier() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_highest_revision_is_granted_once() {
-    let members = start(&[MemoryEngine::new()], 1).await;
+    let members = start_serving(&[MemoryEngine::new()]).await;
     assert_eq!(last_granted(&client(&members)).await, 1);
     let node = &members[&1];
     assert!(!is_refused(node, OracleRequest::SkipTo(u64::MAX - 1)).await);

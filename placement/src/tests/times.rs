@@ -1,4 +1,4 @@
-//! Tests revision times in whole placement groups: the upgrade to format level 8, leader changes and restarts.
+//! Tests revision times in whole placement groups: leader changes and restarts.
 
 use std::time::Duration;
 
@@ -6,15 +6,12 @@ use caucus_api::placement::{GrantRequest, TimeMark, TimesQuery};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_engine::memory::MemoryEngine;
 use caucus_node_client::PlacementClient;
-use caucus_ring::FormatLevel;
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{
     LIMIT, PlacementTestNode, call_placement, client, leader, map_at, register, start,
 };
-use crate::catalog::{Command, Refusal};
-use crate::propose::{ProposalError, propose};
 
 const START: u64 = 1_800_000_000;
 /// The wall clock of all test nodes. Only the test below sets it.
@@ -63,35 +60,14 @@ async fn await_marks(node: &PlacementTestNode, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn times_are_logged_from_level_8_and_survive_a_restart() {
+async fn times_are_logged_and_survive_a_restart() {
     let engines = [MemoryEngine::new()];
     let mut members = start(&engines, 1).await;
     let (before, node) = (client(&members), &members[&1]);
     register(&before, &members, 1).await;
     map_at(&before, &node.addr, |map| map.has_owners()).await;
-    let log = async |command| propose(&node.group, node.group.leadership().term, &command).await;
-    log(Command::RaiseLevel(FormatLevel::SeparateValues.number()))
-        .await
-        .unwrap();
 
-    // At level 7, the leader logs no mark, and the catalog would reject one.
     let early = grant_at(&before, START + 10).await;
-    let refusal = Refusal::Level {
-        needed: 8,
-        level: 7,
-    };
-    assert_eq!(
-        log(Command::MarkTimes(vec![early])).await,
-        Err(ProposalError::Refused(refusal))
-    );
-    let index = node.placement.view().applied().at.index;
-    sleep(Duration::from_millis(100)).await;
-    assert_eq!(node.placement.view().applied().at.index, index);
-    assert_eq!(node.placement.view().times().len(), 0);
-
-    log(Command::RaiseLevel(FormatLevel::Recovery.number()))
-        .await
-        .unwrap();
     let late = grant_at(&before, START + 20).await;
     await_marks(node, 3).await;
     assert_eq!(all_marks(&before).await[1..], [early, late]);

@@ -11,6 +11,7 @@ use caucus_engine::{Error, keys};
 use caucus_raft::{StateView, Txn};
 
 use super::table::{MarkWrite, TimeTable};
+use crate::catalog::ReplayRules;
 
 /// Reads the table from the records under the [`keys::meta`] number `meta`. Returns `None` if a record is malformed.
 pub(crate) fn load(state: &StateView, meta: u8) -> Result<Option<TimeTable>, Error> {
@@ -33,13 +34,16 @@ pub(crate) fn store(
     meta: u8,
     table: &mut TimeTable,
     marks: Vec<TimeMark>,
-    is_level_13: bool,
+    rules: ReplayRules,
 ) {
     let prefix = keys::meta(txn.storage(), meta);
     let key = |revision: u64| Bytes::from([&prefix[..], &revision.to_be_bytes()].concat());
-    let append = |mark| match is_level_13 {
-        true => table.append_cautiously(mark),
-        false => table.append(mark),
+    let append = |mark| {
+        if rules.delays_clock_rewinds() {
+            table.append_cautiously(mark)
+        } else {
+            table.append(mark)
+        }
     };
     for write in marks.into_iter().flat_map(append) {
         match write {

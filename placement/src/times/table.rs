@@ -75,7 +75,7 @@ impl TimeTable {
     }
 
     /// Like `append`, but a clock that is far behind replaces marks only if it has stayed behind for a day, or if those
-    /// marks follow a forward jump. Format level 13 uses this rule.
+    /// marks follow a forward jump. Only the entries of earlier releases use `append`.
     pub(crate) fn append_cautiously(&mut self, mark: TimeMark) -> Vec<MarkWrite> {
         let now_s = mark.until_s;
         let has_ended = |it: &TimeMark| it.until_s <= now_s;

@@ -1,7 +1,6 @@
 //! Alarms in the catalog.
 
 use caucus_accounts::{Alarm, AlarmKind, Change as AccountsChange};
-use caucus_ring::FormatLevel;
 
 use super::registered;
 use crate::catalog::{Command, Refusal};
@@ -14,7 +13,7 @@ fn an_alarm_needs_level_10() {
     };
     let activate = Command::ChangeAccounts(AccountsChange::ActivateAlarm(alarm));
     let activate = || Command::decode(&activate.encode()).unwrap();
-    let needed = FormatLevel::Zxids.number();
+    let needed = 10;
     let (mut catalog, level) = (registered(), needed - 1);
     assert!(catalog.apply(Command::RaiseLevel(level)).answer.is_ok());
     let refused = catalog.apply(activate()).answer;

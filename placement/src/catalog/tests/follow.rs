@@ -6,13 +6,13 @@ use caucus_accounts::{
     FollowEnvelope, Following, RoleBinding, UserSpec,
 };
 use caucus_api::recovery::CatalogRecovery;
-use caucus_ring::{FormatLevel, GroupId, PlannedMove, Revision};
+use caucus_ring::{GroupId, PlannedMove, Revision};
 use prost::Message;
 
 use super::{grouped, vnodes};
 use crate::catalog::{Catalog, Command, Refusal, SetRules, SplitCommand};
 
-const LEVEL: u32 = FormatLevel::HoldsAndFollowing.number();
+const LEVEL: u32 = 12;
 
 fn run(catalog: &mut Catalog, command: Command) -> Result<(), Refusal> {
     let before = catalog.clone();

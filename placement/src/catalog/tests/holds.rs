@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use caucus_api::holds::{HistoryHolds, HoldCommand, HoldRefusal, NewHold, RetentionTick};
-use caucus_ring::{FormatLevel, Revision};
+use caucus_ring::Revision;
 
 use super::{apply, grouped, registered};
 use crate::catalog::{Catalog, Command, Refusal};
 
-const LEVEL: u32 = FormatLevel::HoldsAndFollowing.number();
+const LEVEL: u32 = 12;
 
 #[test]
 fn a_new_cluster_has_holds_until_they_are_disabled() {

@@ -1,7 +1,6 @@
 //! The parts of the accounts that depend on the format level.
 
 use caucus_accounts::{Access, Change as AccountsChange, Permission, UserSpec};
-use caucus_ring::FormatLevel;
 
 use super::registered;
 use crate::catalog::{Catalog, Command, Refusal};
@@ -24,17 +23,11 @@ fn add_writer(catalog: &mut Catalog, role: &str) {
 #[test]
 fn roles_from_before_level_6_keep_the_compaction_privilege() {
     let mut catalog = registered();
-    run(
-        &mut catalog,
-        Command::RaiseLevel(FormatLevel::Privileges.number() - 1),
-    );
+    run(&mut catalog, Command::RaiseLevel(5));
     add_writer(&mut catalog, "old");
     assert_eq!(catalog.accounts().role("old").unwrap().compact, None);
 
-    run(
-        &mut catalog,
-        Command::RaiseLevel(FormatLevel::Privileges.number()),
-    );
+    run(&mut catalog, Command::RaiseLevel(6));
     add_writer(&mut catalog, "new");
     assert!(catalog.accounts().role("old").unwrap().compacts());
     assert!(!catalog.accounts().role("new").unwrap().compacts());
@@ -50,7 +43,7 @@ fn sasl_credentials_require_level_10() {
             sasl_digest: "digest".into(),
         }))
     };
-    let needed = FormatLevel::Zxids.number();
+    let needed = 10;
     let (mut catalog, level) = (registered(), needed - 1);
     run(&mut catalog, Command::RaiseLevel(level));
     let refusal = catalog.apply(set()).answer.err();
@@ -77,7 +70,7 @@ fn only_users_created_from_level_13_have_an_incarnation() {
         );
         catalog.accounts().user("ann").unwrap().incarnation
     };
-    let (mut catalog, needed) = (registered(), FormatLevel::Release0_5.number());
+    let (mut catalog, needed) = (registered(), 13);
     for level in [needed - 1, needed] {
         run(&mut catalog, Command::RaiseLevel(level));
         assert_eq!(set(&mut catalog), 0);

@@ -1,6 +1,6 @@
 //! Tests rebuilds of replicas in place.
 
-use caucus_ring::{FormatLevel, GroupId};
+use caucus_ring::GroupId;
 
 use super::*;
 
@@ -9,7 +9,7 @@ const NODE: NodeId = NodeId(3);
 
 fn upgraded() -> Catalog {
     let mut catalog = grouped();
-    let raise = Command::RaiseLevel(FormatLevel::Recovery.number());
+    let raise = Command::RaiseLevel(8);
     apply(&mut catalog, raise).answer.unwrap();
     catalog
 }

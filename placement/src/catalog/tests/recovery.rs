@@ -1,17 +1,14 @@
 //! Tests the catalog's part of a group recovery.
 
 use caucus_api::recovery::{CatalogRecovery, GroupMember, NodeStorage};
-use caucus_ring::{FormatLevel, GroupId, Revision};
+use caucus_ring::{GroupId, Revision};
 
 use super::*;
 use crate::controller::lost;
 
 fn recoverable() -> Catalog {
     let mut catalog = grouped();
-    apply(
-        &mut catalog,
-        Command::RaiseLevel(FormatLevel::Recovery.number()),
-    );
+    apply(&mut catalog, Command::RaiseLevel(8));
     catalog
 }
 
@@ -30,7 +27,7 @@ fn recovery(catalog: &Catalog, group: u32, replica: u64) -> CatalogRecovery {
 }
 
 fn joins(id: u32) -> Command {
-    let level = FormatLevel::Recovery.number();
+    let level = 8;
     Command::RegisterNode(RegisterNode {
         level,
         ..register(id, id as u8)

@@ -1,11 +1,11 @@
 //! Changes of the replication factor, and reservations to stop a node.
 
-use caucus_ring::{FormatLevel, GroupId, NodeId};
+use caucus_ring::{GroupId, NodeId};
 
 use super::{apply, grouped, register};
 use crate::catalog::{Catalog, Command, CommandOutput, Refusal, RegisterNode};
 
-const LEVEL: u32 = FormatLevel::HoldsAndFollowing.number();
+const LEVEL: u32 = 12;
 
 fn start(node: u8) -> Command {
     Command::RegisterNode(RegisterNode {

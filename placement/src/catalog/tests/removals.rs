@@ -1,6 +1,6 @@
 //! Removals of nodes that the controller completes.
 
-use caucus_ring::{FormatLevel, GroupId};
+use caucus_ring::GroupId;
 
 use super::*;
 
@@ -23,7 +23,7 @@ fn move_replica(catalog: &mut Catalog, from: u32, to: u32) {
 
 #[test]
 fn level_13_records_a_removal_until_the_node_is_empty_or_undrained() {
-    let needed = FormatLevel::Release0_5.number();
+    let needed = 13;
     let (mut catalog, level) = (grouped(), needed - 1);
     accept(&mut catalog, Command::RegisterNode(register(4, 4)));
     accept(&mut catalog, Command::RaiseLevel(level));
@@ -56,7 +56,7 @@ fn level_13_records_a_removal_until_the_node_is_empty_or_undrained() {
 #[test]
 fn an_undrain_cancels_a_removal_that_the_controller_has_proposed() {
     for is_undrained in [false, true] {
-        let (mut catalog, level) = (grouped(), FormatLevel::Release0_5.number());
+        let (mut catalog, level) = (grouped(), 13);
         accept(&mut catalog, Command::RegisterNode(register(4, 4)));
         accept(&mut catalog, Command::RaiseLevel(level));
         accept(&mut catalog, change(NodeChange::DrainAndRemove));

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use caucus_accounts::{
     Accounts, AtomicChanges, Change as AccountsChange, ChangeEnvelope, RestoreStart, Restores,
 };
-use caucus_ring::FormatLevel;
 
 use super::registered;
 use crate::catalog::{Command, Refusal};
@@ -18,7 +17,7 @@ fn level_12_adds_the_record_of_restores_to_stored_accounts() {
             replaces_history: true,
         }))
     };
-    let needed = FormatLevel::HoldsAndFollowing.number();
+    let needed = 12;
     let (mut catalog, level) = (registered(), needed - 1);
     assert!(catalog.apply(Command::RaiseLevel(level)).answer.is_ok());
     let offset = change(AccountsChange::RaiseSequenceOffset(7));
@@ -61,7 +60,7 @@ fn level_13_stores_the_runs_of_a_restore() {
 
 #[test]
 fn level_13_ends_several_restores_in_one_entry() {
-    let needed = FormatLevel::Release0_5.number();
+    let needed = 13;
     let (mut catalog, level) = (registered(), needed - 1);
     assert!(catalog.apply(Command::RaiseLevel(level)).answer.is_ok());
     let mut ends = AtomicChanges::default();

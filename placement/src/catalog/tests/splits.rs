@@ -1,7 +1,7 @@
 //! Splits, merges and pins of directories.
 
 use caucus_ring::{
-    FormatLevel, GroupId, PlannedMove, Revision, Rule, RuleEntry, SplitError, SplitMode, SplitRange,
+    GroupId, PlannedMove, Revision, Rule, RuleEntry, SplitError, SplitMode, SplitRange,
 };
 
 use super::*;
@@ -18,10 +18,7 @@ pub(super) fn done(catalog: &mut Catalog, command: Command) {
 /// Returns a new cluster with four active groups, of which the first owns all vnodes.
 pub(super) fn cluster() -> Catalog {
     let mut catalog = registered();
-    done(
-        &mut catalog,
-        Command::RaiseLevel(FormatLevel::Splits.number()),
-    );
+    done(&mut catalog, Command::RaiseLevel(9));
     let group = |id: u32| {
         record(
             id,
@@ -216,10 +213,7 @@ fn planner_never_overrides_an_operator_and_an_upgraded_cluster_must_opt_in() {
     done(&mut upgraded, Command::ActivateGroup(GroupId(2)));
     let early = apply(&mut upgraded, automatic.clone()).answer;
     assert!(matches!(early, Err(Refusal::Level { needed: 9, .. })));
-    done(
-        &mut upgraded,
-        Command::RaiseLevel(FormatLevel::Splits.number()),
-    );
+    done(&mut upgraded, Command::RaiseLevel(9));
     done(&mut upgraded, automatic);
     assert_eq!(upgraded.splits(), &Default::default());
 }

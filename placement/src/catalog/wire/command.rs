@@ -3,9 +3,10 @@
 use caucus_accounts::ChangeEnvelope;
 use caucus_api::holds::HoldRequest;
 use caucus_api::placement::{ReserveStop, TimeMark};
-use caucus_ring::{Epoch, FormatLevel, GroupId, Node, NodeId, Revision, VnodeSet, wire};
+use caucus_ring::{Epoch, GroupId, Node, NodeId, Revision, VnodeSet, wire};
 use prost::{Message, Oneof};
 
+use super::super::replay::INITIAL_LEVEL;
 use super::super::{
     ChangeId, ChangeReplicas, Command, GroupRecord, InitCluster, MoveStep, NodeChange, Plan,
     RegisterNode, RetireGroup, RulesStep, ScaleGroups, SetRules,
@@ -204,7 +205,7 @@ struct Register {
     /// The storage id, 16 bytes.
     #[prost(bytes = "vec", tag = "2")]
     storage: Vec<u8>,
-    /// The node's highest format level. Level 1 is encoded as 0.
+    /// The node's highest format level. The initial level is encoded as 0.
     #[prost(uint32, tag = "3")]
     level: u32,
 }
@@ -500,7 +501,7 @@ impl From<&RegisterNode> for Register {
             node: Some(node),
             storage: register.storage.0.to_vec(),
             level: match register.level {
-                1 => 0,
+                INITIAL_LEVEL => 0,
                 level => level,
             },
         }
@@ -522,7 +523,7 @@ impl TryFrom<Register> for RegisterNode {
             client_address: node.client_address,
             zone: node.zone,
             roles: node.roles,
-            level: register.level.max(FormatLevel::Initial.number()),
+            level: register.level.max(INITIAL_LEVEL),
         })
     }
 }

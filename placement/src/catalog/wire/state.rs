@@ -68,16 +68,14 @@ struct State {
     resizing: Vec<u32>,
     #[prost(message, optional, tag = "27")]
     stop: Option<wire::WireStop>,
-    /// Absent below format level 12.
+    /// Absent in the catalogs of releases before 0.4.0.
     #[prost(message, optional, tag = "28")]
     holds: Option<HistoryHolds>,
-    /// Absent below format level 13.
+    /// Absent in the catalogs of releases before 0.5.0.
     #[prost(message, optional, tag = "29")]
     plans: Option<plans::StoredPlans>,
-    /// Empty below format level 13.
     #[prost(uint32, repeated, packed = "true", tag = "51")]
     removing: Vec<u32>,
-    /// Unset below format level 13.
     #[prost(bool, tag = "60")]
     defers_skip: bool,
 }

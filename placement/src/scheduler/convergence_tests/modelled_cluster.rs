@@ -6,7 +6,7 @@ use std::time::Duration;
 use caucus_api::placement::{
     Contention, DirectorySamples, GroupSamples, KeySample, Load, VnodeLoad,
 };
-use caucus_ring::{ClusterMap, FormatLevel, GroupId, NodeId};
+use caucus_ring::{ClusterMap, GroupId, NodeId};
 
 use crate::catalog::{Catalog, ChangeId, Command, MoveStep};
 use crate::controller::next_change;
@@ -62,12 +62,7 @@ pub(super) struct ModelledCluster {
 
 impl ModelledCluster {
     pub(super) fn new() -> ModelledCluster {
-        ModelledCluster::of(scaling_tests::cluster_of(
-            128,
-            NODES,
-            4,
-            FormatLevel::LATEST,
-        ))
+        ModelledCluster::of(scaling_tests::cluster_of(128, NODES, 4))
     }
 
     pub(super) fn of(catalog: Catalog) -> ModelledCluster {

@@ -2,6 +2,7 @@
 
 mod atomic;
 mod identity;
+pub(crate) mod rules;
 
 use std::sync::Arc;
 
@@ -9,9 +10,8 @@ use bytes::Bytes;
 
 use crate::state::{NameBucket, bucket_of};
 use crate::{
-    Access, AccountRefusal, Accounts, Change, ClusterPrivilege, LEGACY_QUOTAS_MAX, NewRole,
-    NewUser, Permission, PermissionRevocation, ROOT, Role, RoleBinding, User, UserLimits, UserSpec,
-    alarms,
+    Access, AccountRefusal, AccountRules, Accounts, Change, ClusterPrivilege, NewRole, NewUser,
+    Permission, PermissionRevocation, ROOT, Role, RoleBinding, User, UserLimits, UserSpec, alarms,
 };
 
 /// The maximum length of a user or role name.
@@ -20,31 +20,8 @@ pub const NAME_BYTES_MAX: usize = 255;
 pub const USERS_MAX: usize = 100_000;
 /// The maximum number of roles in a cluster.
 pub const ROLES_MAX: usize = 20_000;
-/// The same limit below format level 13.
-const LEGACY_ROLES_MAX: usize = 10_000;
 /// The maximum number of permissions per role.
 pub const PERMISSIONS_MAX: usize = 1_000;
-
-/// The format in which roles and users are stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RoleFormat {
-    /// Up to format level 5: every role with a write permission may compact. Replicas of older releases store the same bytes.
-    Legacy,
-    /// From format level 6 on: a role records the compaction privilege.
-    WithPrivileges,
-    /// From format level 13 on: a new user also records its incarnation.
-    WithIncarnations,
-}
-
-impl RoleFormat {
-    /// Returns the incarnation of a user who is created at an accounts version.
-    fn incarnation(self, version: u64) -> u64 {
-        match self {
-            RoleFormat::Legacy | RoleFormat::WithPrivileges => 0,
-            RoleFormat::WithIncarnations => version,
-        }
-    }
-}
 
 impl Accounts {
     /// Applies a change and returns whether the state changed.
@@ -53,15 +30,10 @@ impl Accounts {
     ///
     /// Returns the reason for rejecting the change. The state is unchanged.
     pub fn apply(&mut self, change: Change) -> Result<bool, AccountRefusal> {
-        self.apply_in(RoleFormat::WithPrivileges, change)
+        self.apply_under(AccountRules::CURRENT, change)
     }
 
-    /// Like [`apply`](Self::apply), in the role format that the cluster's format level allows.
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason for rejecting the change. The state is unchanged.
-    pub fn apply_in(&mut self, format: RoleFormat, change: Change) -> Result<bool, AccountRefusal> {
+    fn evaluate(&mut self, rules: AccountRules, change: Change) -> Result<bool, AccountRefusal> {
         let (version, was_on) = (self.head.version + 1, self.head.is_on);
         let has_changed = match change {
             Change::EnableAuth(secret) => {
@@ -76,7 +48,7 @@ impl Accounts {
                 was_off
             }
             Change::DisableAuth(()) => std::mem::take(&mut self.head.is_on),
-            Change::AddUser(user) => self.add_user(user, format, version)?,
+            Change::AddUser(user) => self.add_user(user, rules, version)?,
             Change::SetPassword(NewUser { name, password }) => {
                 let mut user = self.user(&name).ok_or(AccountRefusal::NoUser)?.clone();
                 // A certificate-only user does not get a password.
@@ -86,7 +58,7 @@ impl Accounts {
                 (user.since, user.sasl_digest) = (version, Bytes::new());
                 self.put_user(name, user, version)?
             }
-            Change::SetUser(settled) => self.settle(settled, format, version)?,
+            Change::SetUser(settled) => self.settle(settled, rules, version)?,
             Change::DeleteUser(name) => {
                 if self.head.is_on && name == ROOT {
                     return Err(AccountRefusal::RootRequired);
@@ -101,18 +73,18 @@ impl Accounts {
                 if self.role(&name).is_some() {
                     return Err(AccountRefusal::RoleExists);
                 }
-                self.put_role(name, Role::default(), format, version)?
+                self.put_role(name, Role::default(), rules, version)?
             }
-            Change::SetRole(role) => self.set_role(role, format, version)?,
+            Change::SetRole(role) => self.set_role(role, rules, version)?,
             Change::DeleteRole(name) => self.delete_role(&name, version)?,
             Change::Permit(permission) => {
                 let name = permission.role.clone();
                 let mut role = self.role(&name).ok_or(AccountRefusal::NoRole)?.clone();
                 permit(&mut role, permission)?;
-                self.put_role(name, role, format, version)?
+                self.put_role(name, role, rules, version)?
             }
-            Change::Forbid(forbidden) => self.forbid(&forbidden, format, version)?,
-            Change::Atomic(atomic) => return self.apply_atomically(format, atomic),
+            Change::Forbid(forbidden) => self.forbid(&forbidden, rules, version)?,
+            Change::Atomic(atomic) => return self.apply_atomically(rules, atomic),
             Change::SetQuota(quota) => self.set_quota(quota, version)?,
             Change::RaiseSequenceOffset(offset) => self.raise_sequence_offset(offset),
             Change::ActivateAlarm(alarm) => alarms::activate(&mut self.head.alarms, alarm)?,
@@ -153,7 +125,7 @@ impl Accounts {
     fn add_user(
         &mut self,
         added: NewUser,
-        format: RoleFormat,
+        rules: AccountRules,
         version: u64,
     ) -> Result<bool, AccountRefusal> {
         let NewUser { name, password } = added;
@@ -164,7 +136,7 @@ impl Accounts {
         let user = User {
             password,
             since: version,
-            incarnation: format.incarnation(version),
+            incarnation: rules.incarnation(version),
             ..User::default()
         };
         self.put_user(name, user, version)
@@ -173,7 +145,7 @@ impl Accounts {
     fn set_role(
         &mut self,
         set: NewRole,
-        format: RoleFormat,
+        rules: AccountRules,
         version: u64,
     ) -> Result<bool, AccountRefusal> {
         check_name(&set.name)?;
@@ -189,13 +161,13 @@ impl Accounts {
         for permission in wanted.permissions {
             permit(&mut role, permission)?;
         }
-        self.put_role(set.name, role, format, version)
+        self.put_role(set.name, role, rules, version)
     }
 
     fn settle(
         &mut self,
         settled: UserSpec,
-        format: RoleFormat,
+        rules: AccountRules,
         version: u64,
     ) -> Result<bool, AccountRefusal> {
         let UserSpec {
@@ -224,7 +196,7 @@ impl Accounts {
                 since: version,
                 roles,
                 sasl_digest,
-                incarnation: before.map_or(format.incarnation(version), |user| user.incarnation),
+                incarnation: before.map_or(rules.incarnation(version), |user| user.incarnation),
             },
         };
         self.put_user(name, user, version)
@@ -271,7 +243,7 @@ impl Accounts {
     fn forbid(
         &mut self,
         forbidden: &PermissionRevocation,
-        format: RoleFormat,
+        rules: AccountRules,
         version: u64,
     ) -> Result<bool, AccountRefusal> {
         let mut role = self
@@ -283,28 +255,7 @@ impl Accounts {
         });
         role.permissions
             .remove(place.ok_or(AccountRefusal::NotPermitted)?);
-        self.put_role(forbidden.role.clone(), role, format, version)
-    }
-
-    /// Checks a change against the numbers of quotas and roles that apply below format level 13.
-    ///
-    /// # Errors
-    ///
-    /// A replica of an older release would reject the change.
-    pub fn check_legacy_capacity(&self, change: &Change) -> Result<(), AccountRefusal> {
-        let is_excess = match change {
-            Change::SetQuota(quota) if quota.keys > 0 || quota.bytes > 0 => {
-                self.quota(&quota.prefix).is_none() && self.quotas().len() >= LEGACY_QUOTAS_MAX
-            }
-            Change::AddRole(name) | Change::SetRole(NewRole { name, .. }) => {
-                self.role(name).is_none() && self.role_count() >= LEGACY_ROLES_MAX
-            }
-            _ => false,
-        };
-        match is_excess {
-            true => Err(AccountRefusal::TooMany),
-            false => Ok(()),
-        }
+        self.put_role(forbidden.role.clone(), role, rules, version)
     }
 
     fn role_count(&self) -> usize {
@@ -339,17 +290,15 @@ impl Accounts {
         &mut self,
         name: String,
         mut role: Role,
-        format: RoleFormat,
+        rules: AccountRules,
         version: u64,
     ) -> Result<bool, AccountRefusal> {
         let before = self.role(&name);
-        role.compact = match format {
-            RoleFormat::Legacy => None,
-            // The first change of a legacy role records the privilege as it was before that change.
-            RoleFormat::WithPrivileges | RoleFormat::WithIncarnations => {
-                role.compact.or(Some(before.is_some_and(Role::compacts)))
-            }
-        };
+        // The first change of a role that has not recorded the privilege records it as it was before that change.
+        let compacts = role
+            .compact
+            .unwrap_or_else(|| before.is_some_and(Role::compacts));
+        role.compact = rules.records_privileges.then_some(compacts);
         if before == Some(&role) {
             return Ok(false);
         }

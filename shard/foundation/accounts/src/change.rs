@@ -64,25 +64,25 @@ pub enum Change {
     /// Sets the quota on a prefix. A quota without limits removes the existing one.
     #[prost(message, tag = "14")]
     SetQuota(Quota),
-    /// Raises the sequence offset to this value. Requires format level 8.
+    /// Raises the sequence offset to this value.
     #[prost(uint64, tag = "40")]
     RaiseSequenceOffset(u64),
-    /// Raises an alarm. Requires format level 10.
+    /// Raises an alarm.
     #[prost(message, tag = "70")]
     ActivateAlarm(Alarm),
-    /// Clears an alarm. Requires format level 10.
+    /// Clears an alarm.
     #[prost(message, tag = "71")]
     DeactivateAlarm(Alarm),
-    /// Records the start of a restore or an import. Requires format level 12.
+    /// Records the start of a restore or an import.
     #[prost(message, tag = "80")]
     StartRestore(RestoreStart),
-    /// Records the end of the restore or import with this prefix. Requires format level 12.
+    /// Records the end of the restore or import with this prefix.
     #[prost(string, tag = "81")]
     EndRestore(String),
-    /// Records the start or the end of one run of a restore or an import. Requires format level 13.
+    /// Records the start or the end of one run of a restore or an import.
     #[prost(message, tag = "82")]
     RestoreRun(RestoreRunStep),
-    /// Applies several changes, or a conditional one. Requires format level 13.
+    /// Applies several changes, or a conditional one.
     #[prost(message, tag = "90")]
     Atomic(AtomicChanges),
 }
@@ -112,7 +112,7 @@ pub struct UserSpec {
     /// The complete list of the user's roles.
     #[prost(string, repeated, tag = "3")]
     pub roles: Vec<String>,
-    /// The SASL credential for the new password, or empty for none. Requires format level 10.
+    /// The SASL credential for the new password, or empty for none.
     #[prost(bytes = "bytes", tag = "60")]
     pub sasl_digest: Bytes,
 }
@@ -179,42 +179,6 @@ pub struct ChangeOptions {
 }
 
 impl Change {
-    /// Whether the change stores a cost limit, which requires format level 13.
-    pub fn stores_cost_limits(&self) -> bool {
-        let Change::SetRole(set) = self else {
-            return false;
-        };
-        let limits = set.role.as_ref().and_then(|role| role.limits);
-        limits.is_some_and(|limits| limits != limits.without_cost_limits())
-    }
-
-    /// Removes the cost limits, as a replica of an earlier release does when it decodes the change.
-    pub fn drop_cost_limits(&mut self) {
-        if let Change::SetRole(set) = self
-            && let Some(role) = &mut set.role
-        {
-            role.limits = role.limits.map(UserLimits::without_cost_limits);
-        }
-    }
-
-    /// Whether the change stores a SASL credential.
-    pub fn stores_sasl_credential(&self) -> bool {
-        matches!(self, Change::SetUser(user) if !user.sasl_digest.is_empty())
-    }
-
-    /// Whether the change affects the record of restores and imports.
-    pub fn records_restore(&self) -> bool {
-        matches!(
-            self,
-            Change::StartRestore(_) | Change::EndRestore(_) | Change::RestoreRun(_)
-        )
-    }
-
-    /// Whether the change requires format level 13.
-    pub fn needs_release_0_5(&self) -> bool {
-        matches!(self, Change::Atomic(_) | Change::RestoreRun(_))
-    }
-
     /// Returns the operation name and its target, without secrets.
     pub fn summary(&self) -> (&'static str, &str) {
         match self {
@@ -279,7 +243,7 @@ pub struct FollowEnvelope {
     pub command: Option<FollowCommand>,
 }
 
-/// A change to the catalog of a follower. Requires format level 12.
+/// A change to the catalog of a follower.
 #[derive(Clone, PartialEq, Eq, Oneof)]
 pub enum FollowCommand {
     /// Replaces the record whose serial number is lower by one.
@@ -291,7 +255,7 @@ pub enum FollowCommand {
     /// Applies changes of the source's accounts, all or none.
     #[prost(message, tag = "4")]
     CopyAccounts(AccountChanges),
-    /// Adopts the primary's inputs of request IDs. Requires format level 13.
+    /// Adopts the primary's inputs of request IDs.
     #[prost(message, tag = "5")]
     AdoptIdentity(crate::RequestIdentity),
 }

@@ -126,7 +126,7 @@ pub struct FollowerFacts {
     /// The encoded lineage, if the cluster has stored one.
     #[prost(bytes = "bytes", optional, tag = "21")]
     pub lineage: Option<Bytes>,
-    /// The reason why the source does not continue the copy, from format level 13.
+    /// The reason why the source does not continue the copy.
     #[prost(string, tag = "23")]
     pub divergence_reason: String,
     #[prost(uint64, tag = "30")]
@@ -145,7 +145,7 @@ impl FollowerFacts {
     /// Returns a number that changes when a secret of the source becomes obsolete, or 0 if none has.
     pub fn erasure_epoch(&self) -> u64 {
         match self.retired_secrets {
-            // A promotion below format level 13 has recorded neither its lineage nor the end of its secrets.
+            // A promotion by a release before 0.5.0 has recorded neither its lineage nor the end of its secrets.
             0 => u64::from(self.attempt > 0 && self.source.is_none() && self.lineage.is_none()),
             count => count.saturating_add(1),
         }

@@ -41,14 +41,15 @@ mod state;
 mod tests;
 
 pub use alarms::{ALARMS_MAX, Alarm, AlarmKind};
-pub use apply::{NAME_BYTES_MAX, PERMISSIONS_MAX, ROLES_MAX, RoleFormat, USERS_MAX};
+pub use apply::rules::AccountRules;
+pub use apply::{NAME_BYTES_MAX, PERMISSIONS_MAX, ROLES_MAX, USERS_MAX};
 pub use change::{
     AccountChanges, AtomicChanges, Change, ChangeEnvelope, ChangeOptions, FollowCommand,
     FollowEnvelope, NewRole, NewUser, PermissionRevocation, RoleBinding, UserSpec,
 };
 pub use following::{EventGap, FollowerFacts, Following, Phase, RequestIdentity};
 pub use permissions::EffectivePermissions;
-pub use quotas::{LEGACY_QUOTAS_MAX, QUOTAS_MAX};
+pub use quotas::{QUOTAS_MAX, SHORT_QUOTA_LIST_MAX};
 pub use refusal::AccountRefusal;
 pub use restores::{RestoreRunStep, RestoreStart, Restores};
 pub use state::{

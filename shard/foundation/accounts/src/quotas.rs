@@ -4,9 +4,9 @@ use crate::{AccountRefusal, Accounts, Quota};
 
 /// The maximum number of prefixes with a quota.
 pub const QUOTAS_MAX: usize = 10_000;
-/// The same limit below format level 13.
-pub const LEGACY_QUOTAS_MAX: usize = 100;
-/// The maximum size of all prefixes of more than [`LEGACY_QUOTAS_MAX`] quotas, which share one storage record.
+/// The maximum length of a short list of quotas. A delta omits a longer list unless it has changed.
+pub const SHORT_QUOTA_LIST_MAX: usize = 100;
+/// The maximum size of all prefixes of more than [`SHORT_QUOTA_LIST_MAX`] quotas, which share one storage record.
 const PREFIXES_BYTES_MAX: usize = 1 << 20;
 
 impl Accounts {
@@ -43,13 +43,14 @@ impl Accounts {
             (Err(place), false) => {
                 let bytes: usize = quotas.iter().map(|it| it.prefix.len()).sum();
                 let is_large = bytes + quota.prefix.len() > PREFIXES_BYTES_MAX;
-                if quotas.len() >= QUOTAS_MAX || (quotas.len() >= LEGACY_QUOTAS_MAX && is_large) {
+                if quotas.len() >= QUOTAS_MAX || (quotas.len() >= SHORT_QUOTA_LIST_MAX && is_large)
+                {
                     return Err(AccountRefusal::TooMany);
                 }
                 quotas.insert(place, quota);
             }
         }
-        self.head.quotas_version = (quotas.len() > LEGACY_QUOTAS_MAX).then_some(version);
+        self.head.quotas_version = (quotas.len() > SHORT_QUOTA_LIST_MAX).then_some(version);
         Ok(true)
     }
 }

@@ -39,7 +39,7 @@ pub enum AccountRefusal {
     /// The change would exceed the maximum number of users, roles, permissions or quotas.
     #[error(
         "limit exceeded: at most 100,000 users, 20,000 roles, 1,000 permissions per role, 10,000 quotas with 1 MiB of prefixes, \
-         and 100 alarms or unfinished restores; below format level 13, at most 10,000 roles and 100 quotas"
+         and 100 alarms or unfinished restores"
     )]
     TooMany,
 }

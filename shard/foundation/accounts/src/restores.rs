@@ -21,7 +21,7 @@ pub struct Restores {
     /// The number of starts that have replaced the cluster's history.
     #[prost(uint64, tag = "3")]
     pub replacements: u64,
-    /// The runs of each unfinished prefix on which a run with an ID has started. Requires format level 13.
+    /// The runs of each unfinished prefix on which a run with an ID has started.
     #[prost(message, repeated, tag = "4")]
     pub(crate) runs: Vec<PrefixRuns>,
 }

@@ -96,7 +96,7 @@ pub struct User {
     /// The credential for SASL DIGEST-MD5, derived from the same password as `password`. Empty for none.
     #[prost(bytes = "bytes", tag = "60")]
     pub sasl_digest: Bytes,
-    /// The accounts version at which the user was created, or 0 if that was below format level 13.
+    /// The accounts version at which the user was created, or 0 if the user predates release 0.5.0.
     #[prost(uint64, tag = "61")]
     pub incarnation: u64,
 }
@@ -153,8 +153,7 @@ pub struct UserLimits {
     /// The maximum number of live leases.
     #[prost(uint32, tag = "3")]
     pub leases: u32,
-    /// The maximum number of bytes written and returned per second. This field and the later ones are the cost limits,
-    /// which require format level 13.
+    /// The maximum number of bytes written and returned per second. This field and the later ones are the cost limits.
     #[prost(uint64, tag = "4")]
     pub bytes_per_s: u64,
     /// The maximum number of bytes scanned per second.
@@ -169,9 +168,8 @@ pub struct UserLimits {
 }
 
 impl UserLimits {
-    /// Returns the limits that exist below format level 13.
-    #[must_use]
-    pub fn without_cost_limits(self) -> UserLimits {
+    /// Returns these limits without the cost limits.
+    pub(crate) fn without_cost_limits(self) -> UserLimits {
         UserLimits {
             requests: self.requests,
             watches: self.watches,
@@ -228,17 +226,17 @@ pub(crate) struct AccountsHeader {
     /// The active alarms, sorted.
     #[prost(message, repeated, tag = "70")]
     pub(crate) alarms: Vec<Alarm>,
-    /// Absent until the first restore or import at format level 12.
+    /// Absent until the first restore or import.
     #[prost(message, optional, tag = "80")]
     pub(crate) restores: Option<Restores>,
-    /// Absent unless the cluster has followed another store, or had a standby. Requires format level 12.
+    /// Absent unless the cluster has followed another store, or had a standby.
     #[prost(message, optional, tag = "81")]
     pub(crate) following: Option<Following>,
     /// The version of the last change to the quotas, if there are more than 100. A delta from that version on omits
-    /// them. Requires format level 13.
+    /// them.
     #[prost(uint64, optional, tag = "90")]
     pub(crate) quotas_version: Option<u64>,
-    /// See [`Accounts::adopted_seal_key`]. Requires format level 13.
+    /// See [`Accounts::adopted_seal_key`].
     #[prost(bytes = "bytes", tag = "94")]
     pub(crate) seal_key: Bytes,
 }

@@ -357,13 +357,17 @@ fn legacy_roles_keep_compaction_and_no_role_gains_it_implicitly() {
         compact: Some(compact),
         ..writer.clone()
     };
+    let rules = AccountRules {
+        records_privileges: false,
+        ..AccountRules::CURRENT
+    };
     let mut legacy = guarded();
     for change in [
         // An older replica drops the field, so this one must drop it too.
         set_role("writer", explicit(false)),
         Change::AddRole("reader".to_owned()),
     ] {
-        legacy.apply_in(RoleFormat::Legacy, change).unwrap();
+        legacy.apply_under(rules, change).unwrap();
     }
     assert_eq!(
         legacy.role("writer").unwrap().encode_to_vec(),

@@ -1,6 +1,6 @@
 //! Changes that depend on the current accounts. The catalog evaluates them, because a router's copy may be stale.
 
-use crate::{AccountRefusal, Accounts, AtomicChanges, Change, RoleFormat, UserLimits};
+use crate::{AccountRefusal, AccountRules, Accounts, AtomicChanges, Change, UserLimits};
 
 /// Copies the cost limits that `mask` selects.
 fn keep_limits(wanted: &mut UserLimits, current: UserLimits, mask: UserLimits) {
@@ -21,7 +21,7 @@ fn keep_limits(wanted: &mut UserLimits, current: UserLimits, mask: UserLimits) {
 impl Accounts {
     pub(super) fn apply_atomically(
         &mut self,
-        format: RoleFormat,
+        rules: AccountRules,
         atomic: AtomicChanges,
     ) -> Result<bool, AccountRefusal> {
         let options = atomic.options.unwrap_or_default();
@@ -41,7 +41,7 @@ impl Accounts {
                 keep_limits(role.limits.get_or_insert_default(), current, mask);
             }
             if next.meets(&change, options.must_exist)? {
-                has_changed |= next.apply_in(format, change)?;
+                has_changed |= next.evaluate(rules, change)?;
             }
         }
         *self = next;

@@ -49,7 +49,7 @@ impl Accounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Change, ROOT, RoleFormat, UserSpec};
+    use crate::{Change, ROOT, UserSpec};
 
     #[test]
     fn a_successor_names_requests_like_its_former_primary() {
@@ -62,9 +62,7 @@ mod tests {
         };
         let (mut primary, mut standby) = (Accounts::default(), Accounts::default());
         for name in ["ann", "bob", ROOT] {
-            primary
-                .apply_in(RoleFormat::WithIncarnations, add(name))
-                .unwrap();
+            primary.apply(add(name)).unwrap();
         }
         standby.apply(add(ROOT)).unwrap();
         let mut cached = standby.clone();
