@@ -34,7 +34,13 @@ export async function preservesFiles(page, node) {
   /** @type {[path: string, type: string, text: string, encoding: BufferEncoding, line: string][]} */
   const files = [
     ['files/windows.yaml', 'application/yaml', '\ufeffname: é\r\nsize: 5\r\n', 'utf8', 'size: 5'],
-    ['files/legacy.properties', 'text/x-java-properties', 'name=Zürich\r\nsize=5\nlast=1', 'latin1', 'size=5'],
+    [
+      'files/legacy.properties',
+      'text/x-java-properties; charset=iso-8859-1',
+      'name=Zürich\r\nsize=5\nlast=1',
+      'latin1',
+      'size=5',
+    ],
     ['files/spaced', 'application/json; charset=utf-8', '\n{\n "size": 5\n}\n', 'utf8', ' "size": 5'],
   ];
   for (const [path, type, text, encoding, line] of files) {

@@ -76,14 +76,3 @@ export async function sparesASuccessor(page, node) {
     await row(page, id).waitFor({ state: 'detached' });
   }
 }
-
-/** Nodes hold this election only below format level 14, so the test campaigns itself. @param {Page} page @param {string} node */
-export async function omitsTheInternalElection(page, node) {
-  for (const name of ['checks-all', 'checks-nightly']) {
-    const init = { method: 'POST', body: '{"ttl": 600}', headers: { 'idempotency-key': name } };
-    await send(`${node}/v1/elections/${name}/campaign`, init);
-  }
-  await visit(page, 'Elections');
-  await row(page, 'checks-nightly').waitFor();
-  assert.equal(await row(page, 'checks-all').count(), 0);
-}

@@ -20,7 +20,7 @@ import {
   seesDifferences,
 } from './files.js';
 import { seesAFollowerProblem, seesBackups, seesHolds } from './history.js';
-import { maintainsAnInstance, omitsTheInternalElection, seesChecks, sparesASuccessor } from './instances.js';
+import { maintainsAnInstance, seesChecks, sparesASuccessor } from './instances.js';
 import { addsAGroup, addsASchema, editsAKey, putsAKey, rollsBack } from './newcomer.js';
 import { browsesABusyDirectory, filtersEvents, findsLoad, seesANodeFail } from './operator.js';
 
@@ -56,7 +56,6 @@ try {
     ['sees weights and checks', () => seesChecks(page, cluster.nodes[2])],
     ['starts and ends maintenance', () => maintainsAnInstance(page, cluster.nodes[2])],
     ['removes instances, but no successor', () => sparesASuccessor(page, cluster.nodes[2])],
-    ['sees no internal election', () => omitsTheInternalElection(page, cluster.nodes[2])],
     ['sees group sizes, CPU and memory', () => seesResourceUsage(page)],
     ['sees a hold, which a compaction breaks', () => seesHolds(program)],
     ['sees the problem of a follower in its health', () => seesAFollowerProblem(cluster.nodes[2])],

@@ -19,7 +19,7 @@ import { checkUnchanged, show as showQuotas } from '../../../router/console/src/
 import { schemaSection, withFormats } from '../../../router/console/src/assets/schema.js';
 import { PathSearch } from '../../../router/console/src/assets/search.js';
 import { session, signOut } from '../../../router/console/src/assets/session.js';
-import { editable } from '../../../router/console/src/assets/text.js';
+import { decode, editable } from '../../../router/console/src/assets/text.js';
 import { age, latency, rate } from '../../../router/console/src/assets/units.js';
 import { ConfigView } from '../../../router/console/src/assets/version.js';
 import { click, find, installDocument } from './dom.js';
@@ -209,7 +209,10 @@ test('a text is saved in the charset of its new type', () => {
   const [latin, unicode] = ['text/html; charset=iso-8859-1', 'text/html; charset=utf-8'];
   assert.deepEqual(editable(utf8(''), 'application/json').read('é', latin), Uint8Array.of(0xe9));
   assert.deepEqual(editable(Uint8Array.of(0xe9), latin).read('é', unicode), utf8('é'));
-  assert.deepEqual(editable(Uint8Array.of(0xe9), latin).read('é', 'text/html'), Uint8Array.of(0xe9));
+  assert.deepEqual(editable(Uint8Array.of(0xe9), latin).read('é', 'text/html'), utf8('é'));
+  assert.deepEqual(editable(Uint8Array.of(0xe9), latin).read('é€'), Uint8Array.of(0xe9, 0x80));
+  assert.deepEqual(editable(utf8('')).read('я', 'text/html; charset=koi8-r'), Uint8Array.of(0xd1));
+  assert.throws(() => editable(utf8('')).read('a', 'text/html; charset=ebcdic'), /unknown/);
 });
 
 test('a stale draft gets advice', async (context) => {
@@ -221,10 +224,25 @@ test('a stale draft gets advice', async (context) => {
 
 test('any bytes survive an editor without changes', () => {
   const next = generator(13);
-  const pieces = [[10], [13, 10], [13], [0xef, 0xbb, 0xbf], [0xc3, 0xa9], [0xe9], [0x80], [0], [97], [32]];
+  const pieces = [
+    [10],
+    [13, 10],
+    [13],
+    [0xef, 0xbb, 0xbf],
+    [0xc3, 0xa9],
+    [0xff, 0xfe],
+    [0xe9],
+    [0x80],
+    [0x81],
+    [0],
+    [97],
+    [32],
+  ];
+  const charsets = ['ISO-8859-1', 'iso-8859-3', 'shift_jis', 'utf-16', 'ebcdic'];
+  const types = ['', 'text/x-java-properties', ...charsets.map((charset) => `text/html; charset=${charset}`)];
   for (let round = 0; round < 3000; round += 1) {
     const bytes = Uint8Array.from(Array.from({ length: next(8) }, () => pieces[next(pieces.length)]).flat());
-    const { text, read } = editable(bytes, ['', 'text/x-java-properties', 'text/html; charset=ISO-8859-1'][next(3)]);
+    const { text, read } = editable(bytes, types[next(types.length)]);
     assert.doesNotMatch(text, /\r/);
     assert.deepEqual(read(text), bytes);
   }
@@ -242,10 +260,23 @@ test('an edit keeps the endings of the other lines', () => {
 });
 
 test('a Latin-1 file rejects other characters with their line', () => {
-  const { read } = editable(Uint8Array.of(0xe9), '', 'app/a.properties');
+  const { read } = editable(Uint8Array.of(0xe9), 'text/x-java-properties; charset=iso-8859-1');
   assert.deepEqual(read('ü'), Uint8Array.of(0xfc));
-  assert.throws(() => read('é\n€'), /line 2 contains "€".*\\u20ac/);
-  assert.ok(editable(Uint8Array.of(0xe9), '', 'app/a.bin').isBase64);
+  assert.throws(() => read('é\n😀'), /line 2 contains "😀".*\\ud83d\\ude00/);
+});
+
+test('an encoding is declared or marked, and never guessed', () => {
+  /** @type {[bytes: number[], type: string, text: string | undefined][]} */
+  const cases = [
+    [[0xc3, 0xa9], '', 'é'],
+    [[0xc3, 0xa9], 'text/plain; charset=iso-8859-1', 'é'],
+    [[0xe9], 'text/x-java-properties; charset="ISO-8859-1"', 'é'],
+    [[0xff, 0xfe, 0xe9, 0], '', '\ufeffé'],
+    [[0xfe, 0xff, 0, 0xe9], 'text/html; charset=UTF-16', '\ufeffé'],
+    [[0xc3, 0xa9, 0xe9], 'text/x-java-properties', undefined],
+  ];
+  for (const [bytes, type, text] of cases) assert.equal(decode(Uint8Array.from(bytes), type)?.text, text);
+  assert.ok(editable(Uint8Array.of(0xe9), 'text/x-java-properties').isBase64);
 });
 
 test('a declaration changes no other token of a schema', () => {

@@ -42,9 +42,13 @@ fn only_changed_files_are_published_and_their_bytes_stay() {
         write(dir, name, bytes);
     }
     write(dir, ".git/config", "private");
-    assert_eq!(changes(push(&cluster, dir, "app/prod --dry-run")).len(), 5);
+    let latin1 = "app/prod --charset *.properties=iso-8859-1";
+    assert_eq!(
+        changes(push(&cluster, dir, &format!("{latin1} --dry-run"))).len(),
+        5
+    );
     assert_eq!(client.get("/v1/config/app/prod/.env").status, 404);
-    assert_eq!(changes(push(&cluster, dir, "app/prod")).len(), 5);
+    assert_eq!(changes(push(&cluster, dir, latin1)).len(), 5);
     for (name, bytes) in files {
         let name = name.replace(" b%", "%20b%25");
         let raw = client.get(&format!("/v1/config/app/prod/{name}?raw"));
@@ -65,6 +69,34 @@ fn only_changed_files_are_published_and_their_bytes_stay() {
     write(dir, "bom.json", "{}");
     let again = changes(push(&cluster, dir, "app/prod"));
     assert_eq!(again, ["added app/prod/bom.json 3"]);
+}
+
+#[test]
+fn the_encoding_of_a_file_is_never_guessed() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let temporary = tempfile::tempdir().expect("a directory");
+    let dir = temporary.path();
+    let city = || run_at(&cluster.endpoints(), "config exec shop -- printenv CITY");
+    // A stray byte in a comment must not change the other properties.
+    write(dir, "app.properties", b"# caf\xe9\ncity=Z\xc3\xbcrich\n");
+    let error = "app.properties: invalid properties at line 1: not UTF-8";
+    push(&cluster, dir, "shop").assert_stderr(2, &[error, "--charset"]);
+
+    write(dir, "app.properties", b"city=Z\xfcrich\n");
+    let pushed = push(&cluster, dir, "shop --allow-syntax-errors");
+    assert_eq!(changes(pushed), ["added shop/app.properties 1"]);
+    let refused = city();
+    assert_ne!(refused.code, Some(0), "{refused:?}");
+    for part in ["`shop/app.properties`", "not UTF-8"] {
+        assert!(refused.stderr.contains(part), "{refused:?}");
+    }
+    let pushed = push(&cluster, dir, "shop --charset *.properties=iso-8859-1");
+    assert_eq!(changes(pushed), ["changed shop/app.properties 2"]);
+    assert_eq!(city().succeeds(), "Zürich\n");
+
+    write(dir, "app.properties", "city=Genève\n");
+    assert_eq!(changes(push(&cluster, dir, "shop")).len(), 1);
+    assert_eq!(city().succeeds(), "Genève\n");
 }
 
 #[test]

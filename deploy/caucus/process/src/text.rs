@@ -1,106 +1,21 @@
-//! Decodes text from files and standard input, in the encodings that editors, Windows and spreadsheets produce.
-//!
-//! A byte-order mark is skipped, and UTF-16 is decoded. Input that is neither UTF-8 nor UTF-16 is rejected with its
-//! line number and never decoded lossily. All text input goes through this module.
+//! Reads text from files and standard input. Text is UTF-8, unless it starts with the byte-order mark of UTF-16, which
+//! PowerShell's `>` writes.
 
 use std::borrow::Cow;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+pub use caucus_text::decode;
+use caucus_text::{DecodeFault, mark_length};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 
 use crate::fatal::Fatal;
 
-/// A text encoding.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Encoding {
-    Utf8,
-    /// The encoding that PowerShell's `>` writes.
-    Utf16Little,
-    Utf16Big,
-}
-
-/// The error for input that is invalid in the detected encoding.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NotText(Encoding);
-
-impl std::fmt::Display for NotText {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self.0 {
-            Encoding::Utf8 => "not UTF-8; save the file as UTF-8",
-            Encoding::Utf16Little | Encoding::Utf16Big => {
-                "not valid UTF-16, although the file starts as UTF-16; save it as UTF-8"
-            }
-        })
-    }
-}
-
-impl Encoding {
-    /// Detects the encoding from the first bytes. Also returns the length of the byte-order mark.
-    fn of(start: &[u8]) -> (Encoding, usize) {
-        match start {
-            [0xef, 0xbb, 0xbf, ..] => (Encoding::Utf8, 3),
-            [0xff, 0xfe, ..] => (Encoding::Utf16Little, 2),
-            [0xfe, 0xff, ..] => (Encoding::Utf16Big, 2),
-            // Without a byte-order mark, a zero in one of the first two bytes indicates UTF-16.
-            [1..=255, 0, ..] => (Encoding::Utf16Little, 0),
-            [0, 1..=255, ..] => (Encoding::Utf16Big, 0),
-            _ => (Encoding::Utf8, 0),
-        }
-    }
-
-    fn decode(self, bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
-        let unit: fn([u8; 2]) -> u16 = match self {
-            Encoding::Utf8 => {
-                let text = std::str::from_utf8(bytes);
-                return text.map(Cow::Borrowed).map_err(|_| NotText(self));
-            }
-            Encoding::Utf16Little => u16::from_le_bytes,
-            Encoding::Utf16Big => u16::from_be_bytes,
-        };
-        let (pairs, rest) = bytes.as_chunks::<2>();
-        let text = char::decode_utf16(pairs.iter().map(|pair| unit(*pair)));
-        match text.collect::<Result<String, _>>() {
-            Ok(text) if rest.is_empty() => Ok(Cow::Owned(text)),
-            Ok(_) | Err(_) => Err(NotText(self)),
-        }
-    }
-}
-
-/// Decodes a whole file. An error includes the 1-based number of the invalid line.
-pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, (usize, NotText)> {
-    let (encoding, mark) = Encoding::of(bytes);
-    let bytes = &bytes[mark..];
-    encoding.decode(bytes).map_err(|wrong| {
-        let lines = bytes.split_inclusive(|byte| *byte == b'\n');
-        let line = match encoding {
-            Encoding::Utf8 => {
-                lines
-                    .take_while(|line| encoding.decode(line).is_ok())
-                    .count()
-                    + 1
-            }
-            // UTF-16 lines cannot be counted before they are decoded.
-            Encoding::Utf16Little | Encoding::Utf16Big => 1,
-        };
-        (line, wrong)
-    })
-}
-
 /// Reads the text of a file, or of standard input for `-`.
 pub fn read(file: &Path) -> Result<String, Fatal> {
-    file_text(file, &read_bytes(file)?)
-}
-
-fn file_text(file: &Path, bytes: &[u8]) -> Result<String, Fatal> {
-    // UTF-32 can pass for UTF-16 with NUL characters. `decode` accepts it, because backup keys derive from its result.
-    let decoded = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [1..=255, 0, 0, 0, ..] => Err((1, NotText(Encoding::Utf8))),
-        _ => decode(bytes),
-    };
-    let text = decoded
-        .map_err(|(line, wrong)| Fatal::setup(format!("{}: line {line}: {wrong}", name(file))));
-    Ok(text?.into_owned())
+    let bytes = read_bytes(file)?;
+    let text = decode(&bytes, None).map(Cow::into_owned);
+    text.map_err(|error| Fatal::setup(format!("{}: {error}", name(file))))
 }
 
 /// Reads the raw bytes of a file, or of standard input for `-`.
@@ -156,8 +71,10 @@ pub fn is_kept_as_text(content_type: &str) -> bool {
 #[derive(Debug)]
 pub struct LineReader<R> {
     source: R,
-    encoding: Option<Encoding>,
-    line: Vec<u8>,
+    /// The length of the file's byte-order mark, once the first line is read.
+    mark_length: Option<usize>,
+    /// The byte-order mark, followed by the current line.
+    buffer: Vec<u8>,
 }
 
 /// One line, including its terminator.
@@ -166,54 +83,50 @@ pub struct TextLine<'a> {
     /// The length of the line in the file, in bytes.
     pub length: usize,
     /// The decoded text, or the decoding error.
-    pub text: Result<Cow<'a, str>, NotText>,
+    pub text: Result<Cow<'a, str>, DecodeFault>,
 }
 
 impl<R: AsyncBufRead + Unpin> LineReader<R> {
-    /// Reads from a source whose first bytes determine the encoding.
+    /// Reads from a source whose byte-order mark determines the encoding.
     pub fn new(source: R) -> LineReader<R> {
         LineReader {
             source,
-            encoding: None,
-            line: Vec::new(),
+            mark_length: None,
+            buffer: Vec::new(),
         }
     }
 
     /// Returns the next line, or `None` at the end of the input.
     pub async fn next(&mut self) -> io::Result<Option<TextLine<'_>>> {
-        self.line.clear();
-        let (mut encoding, mut mark) = (self.encoding, 0);
+        let start = self.mark_length.unwrap_or(0);
+        self.buffer.truncate(start);
         loop {
-            let read = self.source.read_until(b'\n', &mut self.line).await?;
-            let encoding = *encoding.get_or_insert_with(|| {
-                let (encoding, length) = Encoding::of(&self.line);
-                mark = length;
-                encoding
-            });
-            if read == 0 || self.is_whole(encoding).await? {
+            let read = self.source.read_until(b'\n', &mut self.buffer).await?;
+            let mark = *self
+                .mark_length
+                .get_or_insert_with(|| mark_length(&self.buffer));
+            if read == 0 || self.is_whole(mark).await? {
                 break;
             }
         }
-        self.encoding = encoding;
-        let encoding = encoding.unwrap_or(Encoding::Utf8);
-        Ok((!self.line.is_empty()).then(|| TextLine {
-            length: self.line.len(),
-            text: encoding.decode(&self.line[mark..]),
+        Ok((self.buffer.len() > start).then(|| TextLine {
+            length: self.buffer.len() - start,
+            text: decode(&self.buffer, None).map_err(|error| error.cause),
         }))
     }
 
     /// Whether the last byte read ends the line. In UTF-16, it may be half of another character.
-    async fn is_whole(&mut self, encoding: Encoding) -> io::Result<bool> {
-        let is_even = self.line.len().is_multiple_of(2);
-        match encoding {
-            Encoding::Utf8 => Ok(true),
-            Encoding::Utf16Big => Ok(is_even && self.line.ends_with(&[0, b'\n'])),
-            Encoding::Utf16Little if is_even => Ok(false),
-            Encoding::Utf16Little => {
+    async fn is_whole(&mut self, mark_length: usize) -> io::Result<bool> {
+        let is_even = self.buffer.len().is_multiple_of(2);
+        match self.buffer[..mark_length] {
+            [0xfe, 0xff] => Ok(is_even && self.buffer.ends_with(&[0, b'\n'])),
+            [0xff, 0xfe] if is_even => Ok(false),
+            [0xff, 0xfe] => {
                 let mut next = (&mut self.source).take(1);
-                let read = next.read_to_end(&mut self.line).await?;
-                Ok(read == 0 || self.line.ends_with(&[0]))
+                let read = next.read_to_end(&mut self.buffer).await?;
+                Ok(read == 0 || self.buffer.ends_with(&[0]))
             }
+            _ => Ok(true),
         }
     }
 }
@@ -229,7 +142,7 @@ mod tests {
         text.encode_utf16().flat_map(bytes).collect()
     }
 
-    /// Returns the text in each supported encoding, with and without a byte-order mark.
+    /// Returns the text in each supported encoding.
     fn saved(text: &str) -> Vec<Vec<u8>> {
         let marked = format!("\u{feff}{text}");
         vec![
@@ -237,20 +150,26 @@ mod tests {
             marked.as_bytes().to_vec(),
             utf16(&marked, u16::to_le_bytes),
             utf16(&marked, u16::to_be_bytes),
-            utf16(text, u16::to_le_bytes),
-            utf16(text, u16::to_be_bytes),
         ]
     }
 
     // The text includes characters whose UTF-16 encoding contains the newline byte.
     const TEXT: &str = "{\"a\": \"Zürich 🙂\"}\r\n\nĊ਀ \u{a0a}\n end";
 
+    fn read_pipe(bytes: &[u8]) -> Result<String, String> {
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all(bytes).unwrap();
+        drop(writer);
+        let file = format!("/dev/fd/{}", reader.as_raw_fd());
+        read(Path::new(&file)).map_err(|error| error.message.replace(&file, "FILE"))
+    }
+
     #[test]
     fn files_are_decoded_in_all_encodings() {
         for bytes in saved(TEXT) {
-            assert_eq!(decode(&bytes).as_deref(), Ok(TEXT), "{bytes:x?}");
+            assert_eq!(read_pipe(&bytes).as_deref(), Ok(TEXT), "{bytes:x?}");
         }
-        assert_eq!(decode(b""), Ok("".into()));
+        assert_eq!(read_pipe(b"").as_deref(), Ok(""));
     }
 
     #[tokio::test]
@@ -271,9 +190,10 @@ mod tests {
     #[tokio::test]
     async fn invalid_text_is_rejected_with_its_line_number() {
         let latin = b"one\ntwo\nZ\xfcrich\n";
-        let (line, wrong) = decode(latin).unwrap_err();
-        assert_eq!(line, 3);
-        assert!(wrong.to_string().starts_with("not UTF-8"), "{wrong}");
+        assert_eq!(
+            read_pipe(latin).unwrap_err(),
+            "FILE: line 3: not UTF-8; convert the file to UTF-8"
+        );
         let mut lines = LineReader::new(&latin[..]);
         for is_text in [true, true, false] {
             let line = lines.next().await.unwrap().unwrap();
@@ -281,7 +201,7 @@ mod tests {
         }
         assert!(lines.next().await.unwrap().is_none());
         for half in [&b"\xff\xfea\0b"[..], b"\xff\xfe\0\xd8"] {
-            assert!(decode(half).is_err());
+            assert!(read_pipe(half).is_err());
         }
     }
 
@@ -311,27 +231,25 @@ mod tests {
                 length += line.length;
             }
             assert_eq!(length, bytes.len());
-            decode(bytes).is_ok()
+            decode(bytes, None).is_ok()
         });
     }
 
     #[test]
-    fn utf32_is_not_read_as_utf16() {
-        for text in ["\u{feff}ab", "ab"] {
-            let bytes: Vec<u8> = text
-                .chars()
-                .map(u32::from)
-                .flat_map(u32::to_le_bytes)
-                .collect();
-            let (reader, mut writer) = io::pipe().unwrap();
-            writer.write_all(&bytes).unwrap();
-            drop(writer);
-            let file = format!("/dev/fd/{}", reader.as_raw_fd());
-            let message = read(Path::new(&file)).unwrap_err().message;
-            assert!(message.contains("line 1"), "{message}");
-        }
-        for bytes in saved(TEXT) {
-            assert_eq!(file_text(Path::new("a"), &bytes).unwrap(), TEXT);
+    fn utf32_and_unmarked_utf16_are_rejected() {
+        let utf32 = |text: &str| {
+            let units = text.chars().map(u32::from);
+            Vec::from_iter(units.flat_map(u32::to_le_bytes))
+        };
+        for bytes in [
+            utf32("\u{feff}ab"),
+            utf32("ab"),
+            utf16("ab", u16::to_le_bytes),
+            utf16("ab", u16::to_be_bytes),
+        ] {
+            let message = read_pipe(&bytes).unwrap_err();
+            assert!(message.starts_with("FILE: line 1: "), "{message}");
+            assert!(message.contains("UTF-8"), "{message}");
         }
     }
 }

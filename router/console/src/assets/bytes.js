@@ -24,18 +24,13 @@ export function fromBase64(encoded) {
   return Uint8Array.from(atob(encoded), (c) => c.charCodeAt(0));
 }
 
-/** Decodes bytes as Latin-1. `TextDecoder` would use Windows-1252 instead. @param {Uint8Array} bytes */
-export function latin1(bytes) {
-  let text = '';
-  for (let at = 0; at < bytes.length; at += 8192) {
-    text += String.fromCharCode(...bytes.subarray(at, at + 8192));
-  }
-  return text;
-}
-
 /** @param {Uint8Array} bytes */
 export function toBase64(bytes) {
-  return btoa(latin1(bytes));
+  let binary = '';
+  for (let at = 0; at < bytes.length; at += 8192) {
+    binary += String.fromCharCode(...bytes.subarray(at, at + 8192));
+  }
+  return btoa(binary);
 }
 
 /** Percent-encodes bytes for a query or a path. @param {Uint8Array} bytes */

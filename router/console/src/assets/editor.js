@@ -73,7 +73,7 @@ export class Editor {
     this.done = done;
     this.draw = draw ?? (() => {});
     this.formKey = formKey();
-    this.form = editable(found?.bytes ?? utf8(''), found?.type, shown(key));
+    this.form = editable(found?.bytes ?? utf8(''), found?.type);
   }
 
   drawn() {

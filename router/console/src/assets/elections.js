@@ -9,9 +9,6 @@ import { act, cliHint, table } from './ui.js';
 import { brief, valueOf } from './value.js';
 import { h } from './view.js';
 
-/** The election of the node that runs the health checks, below format level 14. */
-const CHECKER_ELECTION = 'checks-all';
-
 /** @param {any} candidate */
 const candidateLabel = (candidate) => brief(valueOf(candidate)) || `lease ${candidate.lease}`;
 
@@ -22,7 +19,6 @@ export function show(page) {
     one: 'Election',
     many: 'elections',
     recipe: 'election',
-    internal: CHECKER_ELECTION,
     columns: [
       { head: 'Leader', cell: ({ candidates }) => (candidates[0] ? candidateLabel(candidates[0]) : 'none') },
       { head: 'Waiting', isNumber: true, cell: ({ candidates }) => Math.max(0, candidates.length - 1) },

@@ -37,7 +37,7 @@ export class ConfigEditor {
     this.done = done;
     this.formKey = formKey();
     this.type = base.type || suggestedType(base.path);
-    this.form = editable(base.bytes ?? utf8(''), this.type, base.path);
+    this.form = editable(base.bytes ?? utf8(''), this.type);
     /** @type {any[]} */
     this.violations = [];
     /** @type {SyntaxFault | null} */

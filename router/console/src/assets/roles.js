@@ -154,7 +154,7 @@ function edit(accounts, role) {
   ];
   return formDialog(role ? `Edit the role ${role.name}` : 'New role', fields, async (values) => {
     const name = role?.name ?? values.get('name');
-    // Older format levels reject an explicit setting, so an unchanged one is omitted.
+    // An unchanged setting is omitted, so that the privilege that `admin` implies does not become explicit.
     const isKept = values.has('compact') === compacts && (role?.duty !== 'admin' || values.get('duty') === 'admin');
     await accounts.checkUnchanged('roles', name, role);
     await change('PUT', `/v1/roles/${segment(name)}`, {

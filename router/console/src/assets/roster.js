@@ -27,7 +27,6 @@ const FILTERED = 4;
  * @property {import('./view.js').Child} commands
  * @property {(all: any[]) => import('./view.js').Child} [filters] renders the filters for the loaded resources
  * @property {((found: any) => boolean) | false} [matches] the active filter
- * @property {string} [internal] a name that Caucus itself uses, which the list omits
  * @property {boolean} [isWide] whether the detail view replaces the list
  */
 
@@ -47,7 +46,6 @@ export async function roster(page, kind) {
 
   const read = async () => {
     ({ names, cursor: next } = await listNames(kind.recipe, after, scale * NAMES, signal));
-    names = names.filter((name) => name !== kind.internal);
     const wanted = chosen === null ? names : [...new Set(kind.isWide ? [chosen] : [...names, chosen])];
     await each(wanted, async (name) => {
       // A resource that fails to load must not hide the others.

@@ -2,11 +2,14 @@
 /** Converts between the bytes of a file and the text of a textarea, which has no encoding and only one line ending. */
 
 import { Problem } from './api.js';
-import { fromBase64, latin1, textOf, toBase64, utf8 } from './bytes.js';
+import { fromBase64, toBase64, utf8 } from './bytes.js';
 import { diff } from './diff.js';
-import { formatOf } from './formats.js';
 
 const BOM = '\ufeff';
+const UTF16_MARKS = new Map([
+  ['255,254', 'utf-16le'],
+  ['254,255', 'utf-16be'],
+]);
 
 /** @typedef {import('./bytes.js').Bytes} Bytes */
 /**
@@ -17,24 +20,31 @@ const BOM = '\ufeff';
  * @property {boolean} isBase64
  */
 
-/** The server requires UTF-8 for `text/plain`, whatever its charset. @param {string} type */
-function declaresLatin1(type) {
-  return /;\s*charset="?(iso-8859-1|latin-?1)\b/i.test(type) && !/^text\/plain\b/i.test(type);
+/**
+ * Returns the charset that a type declares. The server requires UTF-8 for `text/plain` and `application/json`, whatever their
+ * parameters say.
+ * @param {string} type
+ */
+export function charsetOf(type) {
+  return /^(text\/plain|application\/json)\s*;/i.test(type) ? 'utf-8' : /;\s*charset="?([^";\s]+)/i.exec(type)?.[1];
 }
 
 /**
- * Decodes a value, or returns `null` if it is binary. A value is Latin-1 if its type says so, or if it is a properties file
- * that is not UTF-8.
+ * Decodes a value in its declared charset, or else by its byte-order mark, or else as UTF-8. Returns `null` if it is not text.
  * @param {Uint8Array} bytes
  * @param {string} type
- * @param {string} path
  */
-export function decode(bytes, type, path) {
-  const text = textOf(bytes);
-  const isLatin1 = declaresLatin1(type) || (text === null && formatOf(type, path)?.name === 'properties');
-  // Zero bytes indicate UTF-16.
-  if (isLatin1 && !bytes.includes(0)) return { text: latin1(bytes), isLatin1 };
-  return text === null ? null : { text, isLatin1: false };
+export function decode(bytes, type) {
+  const declared = charsetOf(type);
+  const marked = UTF16_MARKS.get(bytes.subarray(0, 2).join());
+  // The name `utf-16` leaves the byte order to the mark.
+  const label = declared?.toLowerCase() === 'utf-16' ? (marked ?? declared) : (declared ?? marked);
+  try {
+    const decoder = new TextDecoder(label, { fatal: true, ignoreBOM: true });
+    return { text: decoder.decode(bytes), encoding: decoder.encoding };
+  } catch {
+    return null;
+  }
 }
 
 /**
@@ -42,23 +52,24 @@ export function decode(bytes, type, path) {
  * @param {Bytes} bytes
  * @returns {Editable}
  */
-export function editable(bytes, type = '', path = '') {
-  const decoded = decode(bytes, type, path);
-  if (!decoded || /\r(?!\n)/.test(decoded.text)) return { text: toBase64(bytes), read: readBase64, kept: [], isBase64: true };
+export function editable(bytes, type = '') {
+  const decoded = decode(bytes, type);
+  if (!decoded || /\r(?!\n)/.test(decoded.text) || !isRestorable(decoded, bytes)) {
+    return { text: toBase64(bytes), read: readBase64, kept: [], isBase64: true };
+  }
   const mark = decoded.text.startsWith(BOM) ? BOM : '';
   const text = decoded.text.slice(mark.length).replaceAll('\r\n', '\n');
   /** @type {string[]} */
   const endings = decoded.text.match(/\r?\n/g) ?? [];
   const kept = [
-    decoded.isLatin1 && 'the Latin-1 encoding',
+    decoded.encoding !== 'utf-8' && `the ${decoded.encoding} encoding`,
     mark && 'the byte-order mark',
     endings.includes('\r\n') && `the ${endings.includes('\n') ? 'mixed' : 'CRLF'} line endings`,
   ];
   const read = (/** @type {string} */ typed, newType = type) => {
     const restored = mark + withEndings(text, endings, typed.replaceAll('\r\n', '\n'));
-    const hasNewCharset = newType !== type && /;\s*charset=/i.test(newType);
-    const isLatin1 = hasNewCharset ? declaresLatin1(newType) : decoded.isLatin1;
-    return isLatin1 ? toLatin1(restored) : utf8(restored);
+    // A type without a charset denotes UTF-8.
+    return encode(restored, charsetOf(newType) ?? 'utf-8');
   };
   return { text, read, kept: kept.flatMap((name) => name || []), isBase64: false };
 }
@@ -79,14 +90,41 @@ function withEndings(original, endings, edited) {
   return parts.slice(0, -1).join('');
 }
 
-/** @param {string} text @returns {Bytes} */
-function toLatin1(text) {
-  const found = /[\u0100-\u{10ffff}]/u.exec(text);
-  if (!found) return Uint8Array.from(text, (character) => character.charCodeAt(0));
-  const line = text.slice(0, found.index).split('\n').length;
-  const escape = found[0].split('').map((unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`);
-  const detail = `line ${line} contains "${found[0]}", which a properties file can express as ${escape.join('')}`;
-  throw new Problem({ title: 'the text cannot be encoded as Latin-1', detail });
+/** Whether `encode` yields the original bytes. @param {{text: string, encoding: string}} decoded @param {Bytes} bytes */
+function isRestorable({ text, encoding }, bytes) {
+  if (encoding === 'utf-8') return true;
+  const table = singleBytes(encoding);
+  return text.length === bytes.length && bytes.every((byte, at) => table.get(text[at]) === byte);
+}
+
+/** Returns the characters that have one byte in an encoding, with that byte. @param {string} encoding */
+function singleBytes(encoding) {
+  const decoder = new TextDecoder(encoding);
+  const table = new Map(Array.from({ length: 256 }, (_, byte) => [decoder.decode(Uint8Array.of(byte)), byte]));
+  table.delete('\ufffd');
+  return table;
+}
+
+/**
+ * Browsers encode only UTF-8, so other charsets are limited to their single bytes.
+ * @param {string} text
+ * @param {string} charset
+ * @returns {Bytes}
+ */
+function encode(text, charset) {
+  const title = `the text cannot be encoded as ${charset}`;
+  const encoding = decode(new Uint8Array(), `text/any; charset=${charset}`)?.encoding;
+  if (!encoding) throw new Problem({ title, detail: 'the charset is unknown; use UTF-8' });
+  if (encoding === 'utf-8') return utf8(text);
+  const table = singleBytes(encoding);
+  return Uint8Array.from(text, (character) => {
+    const byte = table.get(character);
+    if (byte !== undefined) return byte;
+    const line = text.slice(0, text.indexOf(character)).split('\n').length;
+    const escape = character.split('').map((unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`);
+    const detail = `line ${line} contains "${character}", which a properties file can express as ${escape.join('')}`;
+    throw new Problem({ title, detail });
+  });
 }
 
 /** @param {string} typed */

@@ -4,7 +4,7 @@
 import { fromBase64, hex, utf8 } from './bytes.js';
 import { RawJson, pretty } from './exact.js';
 import { essence } from './formats.js';
-import { decode } from './text.js';
+import { charsetOf, decode } from './text.js';
 import { size } from './ui.js';
 import { h } from './view.js';
 
@@ -12,7 +12,7 @@ import { h } from './view.js';
 const SHOWN = 200_000;
 
 /** @typedef {import('./bytes.js').Bytes} Bytes */
-/** @typedef {{text: string | null, bytes: Bytes | null, isJson: boolean, isLatin1?: boolean, type: string}} Value */
+/** @typedef {{text: string | null, bytes: Bytes | null, isJson: boolean, encoding?: string, type: string}} Value */
 
 /** @param {string} type */
 export function isJson(type) {
@@ -31,14 +31,14 @@ function isInteger(type) {
  */
 export function valueOf(record) {
   const type = record.content_type ?? '';
-  if (typeof record.value64 === 'string') {
-    const bytes = fromBase64(record.value64);
-    return { text: null, ...decode(bytes, type, record.path ?? ''), bytes, isJson: false, type };
-  }
+  const ofBytes = (/** @type {Bytes} */ bytes) => ({ text: null, ...decode(bytes, type), bytes, isJson: false, type });
+  if (typeof record.value64 === 'string') return ofBytes(fromBase64(record.value64));
   if (!(record.value instanceof RawJson)) return null;
   const { json } = record.value;
   if (isJson(type) || isInteger(type)) return { text: json, bytes: null, isJson: isJson(type), type };
-  return { text: JSON.parse(json), bytes: null, isJson: false, type };
+  const text = JSON.parse(json);
+  // The server sends all bytes that are valid UTF-8 as a string, whatever their charset.
+  return /^(utf-?8)?$/i.test(charsetOf(type) ?? '') ? { text, bytes: null, isJson: false, type } : ofBytes(utf8(text));
 }
 
 /** Formats a value as lines for display and diffs. JSON is pretty-printed. @param {Value | null} value @returns {string} */
@@ -71,7 +71,7 @@ export function full(value) {
       { class: 'quiet' },
       `${value.type || 'no type'}, ${size(length)}`,
       hasMark && ', with a byte-order mark',
-      value.isLatin1 && ', Latin-1',
+      value.encoding && value.encoding !== 'utf-8' && `, ${value.encoding}`,
       value.text === null && h('strong', null, ', not UTF-8: shown as bytes'),
     ),
     h('pre', { tabindex: 0, role: 'region', 'aria-label': 'Value' }, text.slice(0, SHOWN)),

@@ -156,7 +156,7 @@ export class ConfigView {
     if (text) return unified(text);
     if (changes) return changedFields(changes, more);
     if (isSame || text === '') return h('p', { class: 'quiet' }, 'No difference.');
-    // The server compares some texts, such as Latin-1, only as bytes.
+    // The server compares texts that are not UTF-8 only as bytes.
     const read = async (/** @type {number} */ version) =>
       valueOf(await getExact(`${path}?version=${version}`, ['value'], this.signal));
     const [before, after] = await Promise.all([read(from), read(to)]);

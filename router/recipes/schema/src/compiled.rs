@@ -11,9 +11,9 @@ use crate::formats::Format;
 use crate::job::{Admission, Document, Error, Job};
 use crate::metered::{Budget, Exceeded, Metered, memory_bytes, timed};
 use crate::patterns::{LengthLimits, Patterns};
-use crate::structure::{self, DEPTH_MAX, Selection};
+use crate::structure::{self, DEPTH_MAX};
 use crate::violation::{Violations, printable};
-use crate::{ambiguity, linked, metaschema, portable, text};
+use crate::{ambiguity, linked, metaschema, text};
 
 const SCHEMA_BYTES_MAX: usize = 1 << 20;
 /// The memory for the errors of one value.
@@ -33,7 +33,6 @@ pub(crate) struct CompiledSchema {
     operand_bytes: usize,
     /// The type that the schema describes, if text does not match it.
     other_type: Option<&'static str>,
-    has_annex_b: bool,
     /// The formats of the files that the schema covers.
     formats: Vec<Format>,
 }
@@ -48,20 +47,8 @@ impl CompiledSchema {
             error_bytes: ERROR_BYTES,
         };
         let path = job.path.clone();
-        let compiled = budget.run(|| {
-            let compiled = CompiledSchema::compile(job, deadline)?;
-            let missing_level = match job.admission {
-                Admission::Stored | Admission::New => None,
-                _ if !compiled.formats.is_empty() => Some(14),
-                Admission::Portable | Admission::StrictPatterns if compiled.has_annex_b => Some(13),
-                Admission::Portable => (!portable::check(&job.schema)).then_some(12),
-                Admission::WithoutFormats | Admission::StrictPatterns => None,
-            };
-            Ok::<_, String>((compiled, missing_level))
-        });
-        match compiled {
-            Ok(Ok((compiled, None))) => Ok(compiled),
-            Ok(Ok((_, Some(level)))) => Err(Error::NotPortable { path, level }),
+        match budget.run(|| CompiledSchema::compile(job, deadline)) {
+            Ok(Ok(compiled)) => Ok(compiled),
             Ok(Err(why)) => {
                 let why = printable(&why);
                 Err(Error::InvalidSchema { path, why })
@@ -75,7 +62,7 @@ impl CompiledSchema {
 
     fn compile(job: &Job, deadline: Instant) -> Result<CompiledSchema, String> {
         let schema = parse_schema(job)?;
-        let all = structure::check(&schema, Selection::Used)?;
+        let all = structure::check(&schema)?;
         if job.admission != Admission::Stored {
             metaschema::check(&all)?;
         }
@@ -100,7 +87,7 @@ impl CompiledSchema {
             }
         });
         let linked = linked::write(&all, &patterns)?;
-        let (lengths, has_annex_b) = (patterns.lengths, patterns.has_annex_b);
+        let lengths = patterns.lengths;
         let validator = patterns
             .into_options()
             .build(timed(&linked))
@@ -113,7 +100,6 @@ impl CompiledSchema {
         Ok(CompiledSchema {
             validator,
             lengths,
-            has_annex_b,
             formats,
             other_type: text::other_type(&all),
             pointer_bytes: pointers.max().unwrap_or(0) + linked::PREFIX_BYTES + names_bytes,

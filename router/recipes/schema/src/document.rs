@@ -9,8 +9,7 @@ use crate::ambiguity;
 use crate::formats::{self, Format, JSON_FILE, SourceValue, SyntaxError};
 use crate::job::Document;
 
-/// The keyword at the root of a schema that lists the formats of the files that the schema covers. Releases before
-/// format level 14 ignore it, like any unknown keyword.
+/// The keyword at the root of a schema that lists the formats of the files that the schema covers.
 pub const FORMATS_KEYWORD: &str = "x-caucus-formats";
 
 /// Returns the formats that a schema declares.
@@ -54,14 +53,17 @@ pub(crate) fn parse(
     let covered = format.filter(|format| declared.contains(format) || essence == JSON_FILE);
     match (essence.as_str(), covered) {
         ("application/json" | "application/vnd.caucus.integer", _) => json(&document.value),
-        (_, Some(Format::Json)) => {
-            formats::check(Format::Json, &document.value).map_err(ParseFailure::Syntax)?;
-            let file = formats::decode(Format::Json, &document.value);
-            json(file.map_err(ParseFailure::Syntax)?.text.as_bytes())
+        (_, Some(format)) => {
+            let text = formats::decode(format, &document.content_type, &document.value);
+            let text = text.map_err(ParseFailure::Syntax)?;
+            let parts = formats::documents(format, &text, deadline);
+            let parts = parts.map_err(ParseFailure::Syntax)?;
+            if format == Format::Json {
+                json(text.as_bytes())
+            } else {
+                Ok(ParsedDocument::File(parts))
+            }
         }
-        (_, Some(format)) => formats::documents(format, &document.value, deadline)
-            .map(ParsedDocument::File)
-            .map_err(ParseFailure::Syntax),
         ("text/plain", None) => std::str::from_utf8(&document.value)
             .map(|text| ParsedDocument::Text(text.into()))
             .map_err(malformed),

@@ -33,12 +33,6 @@ pub enum Admission {
     Stored,
     /// The schema is new.
     New,
-    /// The schema is new, and must declare no formats, which nodes below format level 14 would ignore.
-    WithoutFormats,
-    /// The schema is new, and nodes below format level 13 must be able to compile it.
-    StrictPatterns,
-    /// The schema is new, and nodes below format level 12 must be able to compile it.
-    Portable,
 }
 
 /// A configuration value.
@@ -62,14 +56,6 @@ pub enum Error {
         path: String,
         /// The location and the cause.
         why: String,
-    },
-    /// A node of an earlier release would reject all publications under this schema.
-    #[error("the schema of `{path}` requires format level {level}; see `caucus cluster upgrade`")]
-    NotPortable {
-        /// The path of the schema.
-        path: String,
-        /// The lowest format level at which all nodes can compile the schema.
-        level: u32,
     },
     /// Values violate their schemas.
     #[error("{0}")]

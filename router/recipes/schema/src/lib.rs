@@ -28,7 +28,6 @@ mod linked;
 mod metaschema;
 mod metered;
 mod patterns;
-mod portable;
 mod resources;
 mod structure;
 #[cfg(test)]

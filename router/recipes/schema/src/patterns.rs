@@ -50,13 +50,10 @@ impl LengthLimits {
 /// The patterns of a schema.
 pub(crate) struct Patterns<'a> {
     pub(crate) lengths: LengthLimits,
-    /// Whether a pattern is valid only under Annex B of ECMA-262.
-    pub(crate) has_annex_b: bool,
     /// The size class of each pattern; 0 if it is interpreted.
     sizes: HashMap<&'a str, usize>,
-    /// The sum of the size classes, and the same sum over each use of a pattern.
+    /// The sum of the size classes.
     compiled_bytes: usize,
-    used_bytes: usize,
     interpreted: HashMap<String, Arc<Interpreted>>,
     /// The interpreted patterns in `patternProperties`, once for each use.
     of_names: Vec<&'a str>,
@@ -69,10 +66,8 @@ impl<'a> Patterns<'a> {
     pub(crate) fn check(all: &[Subschema<'a>]) -> Result<Patterns<'a>, String> {
         let mut patterns = Patterns {
             lengths: LengthLimits::NONE,
-            has_annex_b: false,
             sizes: HashMap::new(),
             compiled_bytes: 0,
-            used_bytes: 0,
             interpreted: HashMap::new(),
             of_names: Vec::new(),
             name_lists: HashMap::new(),
@@ -114,22 +109,15 @@ impl<'a> Patterns<'a> {
             let room = COMPILED_BYTES_MAX.min(TOTAL_BYTES_MAX - self.compiled_bytes);
             let size = compiled_size(pattern, room).unwrap_or(0);
             if size == 0 {
-                let interpreted = Arc::new(Interpreted::new(timed(pattern)).or_else(|_| {
-                    self.has_annex_b = true;
-                    Interpreted::new(&annex_b::to_strict(pattern))
-                })?);
-                self.interpreted.insert(pattern.to_owned(), interpreted);
+                let interpreted = Interpreted::new(timed(pattern))
+                    .or_else(|_| Interpreted::new(&annex_b::to_strict(pattern)))?;
+                self.interpreted
+                    .insert(pattern.to_owned(), Arc::new(interpreted));
             }
             self.compiled_bytes += size;
             self.sizes.insert(pattern, size);
         }
-        self.used_bytes += self.sizes[pattern];
         Ok(self.sizes[pattern])
-    }
-
-    /// Whether a node without the interpreter accepts the patterns.
-    pub(crate) fn are_portable(&self) -> bool {
-        self.interpreted.is_empty() && self.used_bytes <= TOTAL_BYTES_MAX
     }
 
     /// The validator has no hook for `patternProperties`. An interpreted pattern there becomes a pattern that lists the
@@ -192,15 +180,13 @@ impl<'a> Patterns<'a> {
     }
 }
 
-pub(crate) fn validator_options() -> ValidatorOptions {
+fn validator_options() -> ValidatorOptions {
     jsonschema::options_for::<Metered>()
         .offline()
         .with_pattern_options(engine_options(TOTAL_BYTES_MAX))
         .should_validate_formats(true)
         // This format would parse a value as a pattern, without a size limit.
         .with_format("regex", |_: &str| true)
-        // The default check of `contentMediaType` has no bound on the depth.
-        .with_content_media_type("application/json", |text| serde_json::from_str::<Value>(text).is_ok())
 }
 
 struct InterpretedKeyword {

@@ -40,17 +40,8 @@ pub(crate) enum Link {
     Metaschema(String),
 }
 
-/// The subschemas to collect.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Selection {
-    /// The subschemas that can apply to a value.
-    Used,
-    /// Also unused definitions, and the subschemas in keywords that the draft ignores.
-    All,
-}
-
-/// Returns the subschemas, starting with the root, or the reason why the schema is not supported.
-pub(crate) fn check(schema: &Value, selection: Selection) -> Result<Vec<Subschema<'_>>, String> {
+/// Returns the subschemas that can apply to a value, starting with the root, or the reason why the schema is not supported.
+pub(crate) fn check(schema: &Value) -> Result<Vec<Subschema<'_>>, String> {
     let resources = Resources::new(schema);
     let mut collector = Collector {
         resources: &resources,
@@ -60,13 +51,13 @@ pub(crate) fn check(schema: &Value, selection: Selection) -> Result<Vec<Subschem
     collector.add(resources.root.clone(), Vec::new(), true)?;
     let mut at = 0;
     while at < collector.all.len() {
-        collector.add_children(at, selection)?;
+        collector.add_children(at)?;
         collector.add_references(at)?;
         at += 1;
     }
     let all = collector.all;
     let targets = all.iter().filter(|one| one.is_target).count();
-    // Earlier releases limited only the number of subschemas.
+    // Earlier releases limited only the number of subschemas, and their stored schemas must compile.
     if targets > TARGETS_MAX && all.len() > 2 * TARGETS_MAX {
         return Err(format!(
             "the references of a schema may have at most {TARGETS_MAX} different targets"
@@ -131,13 +122,9 @@ impl<'a> Collector<'_, 'a> {
         Err(why)
     }
 
-    fn add_children(&mut self, at: usize, selection: Selection) -> Result<(), String> {
+    fn add_children(&mut self, at: usize) -> Result<(), String> {
         let parent = self.all[at].located.clone();
-        let members: Vec<(&'a String, &'a Value)> = match selection {
-            Selection::Used => keywords::constraints(parent.value, parent.draft).collect(),
-            Selection::All => parent.value.as_object().into_iter().flatten().collect(),
-        };
-        for (keyword, operand) in members {
+        for (keyword, operand) in keywords::constraints(parent.value, parent.draft) {
             let Some(applicator) = Applicator::of(keyword) else {
                 continue;
             };

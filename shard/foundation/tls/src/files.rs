@@ -190,21 +190,22 @@ impl Identity {
 /// Reads a file. PEM is returned with each marker at the start of a line, because the parser skips any other marker.
 fn read(file: &Path, load: FileLoader<'_>) -> Result<Vec<u8>, Error> {
     let bytes = load(file).map_err(|why| Error::of(file, why))?;
-    // PEM is ASCII, so this removes byte-order marks and decodes UTF-16, also in files that were concatenated.
-    let ascii = bytes.iter().filter(|byte| (1..0x80).contains(*byte));
-    let ascii: String = ascii.map(|byte| char::from(*byte)).collect();
-    if ascii.starts_with(PEM_IN_BASE64) {
+    if is_der(&bytes) {
+        if contains(&bytes[..bytes.len().min(32)], PKCS7_CONTENT_OID) {
+            return Err(Error::of(file, CONTAINER));
+        }
+        return Ok(bytes);
+    }
+    let decoded = caucus_text::decode(&bytes, None)
+        .map_err(|why| Error::of(file, format!("the file is neither DER nor PEM text: {why}")))?;
+    if decoded.starts_with(PEM_IN_BASE64) {
         let why = "the file is PEM in base64; `base64 -d FILE` decodes it";
         return Err(Error::of(file, why));
     }
-    if !ascii.contains(PEM_BEGINS) {
-        return match is_der(&bytes) && contains(&bytes[..bytes.len().min(32)], PKCS7_CONTENT_OID) {
-            true => Err(Error::of(file, CONTAINER)),
-            false => Ok(bytes),
-        };
-    }
     let mut text = String::new();
-    for line in ascii.split(['\r', '\n']).map(str::trim) {
+    for line in decoded.split(['\r', '\n']) {
+        // Concatenated files have byte-order marks before their markers.
+        let line = line.trim_matches(|character: char| !character.is_ascii_graphic());
         let joined = line
             .find(PEM_BEGINS)
             .filter(|_| line.starts_with("-----END"));

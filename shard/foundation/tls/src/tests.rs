@@ -324,10 +324,21 @@ fn all_certificates_of_a_concatenated_file_are_read() {
         format!("{} {two}", one.trim_end()).into_bytes(),
         format!("\u{feff}{one}\u{feff}{two}").into_bytes(),
         format!("{one}    {}", two.replace('\n', "\r\n    ")).into_bytes(),
-        wide(&format!("{one}{two}")),
-        [one.clone().into_bytes(), wide(&format!("\u{feff}{two}"))].concat(),
+        format!("{}\u{feff}{two}", one.trim_end()).into_bytes(),
+        format!("subject: Zürich\n{one}\u{200b}{two}").into_bytes(),
+        wide(&format!("\u{feff}{one}\u{feff}{two}")),
     ] {
         assert_eq!(read(&saved).unwrap(), both);
+    }
+    // A file that is not valid text yields none of its certificates.
+    for saved in [
+        wide(&format!("{one}{two}")),
+        [one.clone().into_bytes(), wide(&format!("\u{feff}{two}"))].concat(),
+        [b"subject: Z\xfcrich\n", one.as_bytes()].concat(),
+    ] {
+        let message = read(&saved).unwrap_err().to_string();
+        assert!(message.starts_with("ca: "), "{message}");
+        assert!(message.ends_with("convert the file to UTF-8"), "{message}");
     }
     let commented = format!("{one}# {}", two.replace('\n', "\n# "));
     assert_eq!(read(commented.as_bytes()).unwrap(), both[..1]);

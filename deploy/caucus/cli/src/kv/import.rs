@@ -51,7 +51,7 @@ const RECIPE_PREFIXES: [&str; 8] = [
 #[command(
     after_help = "Each line is a JSON object, {\"key\": \"...\", \"value\": ...}. A string is stored as text/plain and \
  any other value as\napplication/json, unless the line has a \"content_type\"; \"key64\" and \"value64\" \
- hold bytes in base64. `caucus kv export`\nwrites such lines. The file may be UTF-8 or UTF-16; empty \
+ hold bytes in base64. `caucus kv export`\nwrites such lines. The file may be UTF-8, or UTF-16 with a BOM; empty \
  lines are skipped.\nThe exit code is 1 if a line failed. Each failed line is reported, and the other \
  lines are written.\n\nExamples:\n  caucus kv export --prefix /config/ > config.ndjson\n  caucus kv \
  import config.ndjson --prefix /copy\n  jq -c '.[]' people.json | caucus kv import - --key-field id \

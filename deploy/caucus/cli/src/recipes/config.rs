@@ -15,7 +15,7 @@ use super::config_schema;
 use super::request::RecipeArgs;
 use crate::endpoints::Ask;
 use crate::fatal::Fatal;
-use crate::json::json_of;
+use crate::json::checked_value_of;
 use crate::request::{Query, delete, post};
 use crate::text;
 
@@ -52,8 +52,8 @@ Examples:
         /// The value: JSON if it is valid JSON, and text otherwise.
         #[arg(required_unless_present = "file")]
         value: Option<String>,
-        /// A file with the value, or `-` for standard input. Text and JSON are stored as UTF-8, and other types
-        /// verbatim.
+        /// A file with the value, or `-` for standard input. Text and JSON are stored as UTF-8. Other types, and types
+        /// with another charset, are stored verbatim.
         #[arg(long, conflicts_with = "value")]
         file: Option<PathBuf>,
         /// The media type of --file [default: text/plain].
@@ -299,9 +299,11 @@ pub(super) fn put_value(
     let content_type = declared_type.unwrap_or("text/plain");
     let typed_alone = file.is_none();
     let (value, content_type) = match file {
-        Some(file) if text::is_kept_as_text(content_type) => read_text(&file, content_type)?,
+        Some(file) if text::is_kept_as_text(content_type) => {
+            (read_text(&file, content_type)?, content_type)
+        }
         Some(file) => (text::read_bytes(&file)?, content_type),
-        None => as_typed(&typed.unwrap_or_default()),
+        None => as_typed(&typed.unwrap_or_default())?,
     };
     if typed_alone && declared_type.is_some_and(|declared| declared != content_type) {
         crate::notice!(
@@ -313,27 +315,26 @@ pub(super) fn put_value(
     Ok(request.header(CONTENT_TYPE, content_type)?)
 }
 
-/// Returns a text file as UTF-8, with its media type. A properties file in Latin-1, its traditional encoding, is returned
-/// verbatim.
-fn read_text<'a>(file: &Path, content_type: &'a str) -> Result<(Vec<u8>, &'a str), Fatal> {
-    let format = Format::of(content_type, &file.to_string_lossy());
-    match text::read(file) {
-        // Only a regular file can be read twice.
-        Err(_) if format == Some(Format::Properties) && file.is_file() => {
-            Ok((text::read_bytes(file)?, Format::Properties.content_type()))
-        }
-        result => Ok((result?.into_bytes(), content_type)),
-    }
+/// Returns a text file as UTF-8.
+fn read_text(file: &Path, content_type: &str) -> Result<Vec<u8>, Fatal> {
+    let bytes = text::read_bytes(file)?;
+    let decoded = text::decode(&bytes, None).map_err(|error| {
+        let name = text::name(file);
+        let format = Format::of(content_type, &name);
+        let verbatim = format.map_or("application/octet-stream", Format::content_type);
+        Fatal::setup(format!(
+            "{name}: {error}, or declare its charset, as in --content-type '{verbatim}; charset=iso-8859-1'"
+        ))
+    })?;
+    Ok(decoded.into_owned().into_bytes())
 }
 
 /// Returns the bytes and the media type of a command-line value.
-fn as_typed(typed: &str) -> (Vec<u8>, &'static str) {
-    match json_of(typed) {
-        // A string is text, with or without quotes.
-        Some(json) => match serde_json::from_str::<String>(json.get()) {
-            Ok(text) => (text.into_bytes(), "text/plain"),
-            Err(_) => (json.get().as_bytes().to_vec(), "application/json"),
-        },
-        None => (typed.as_bytes().to_vec(), "text/plain"),
-    }
+fn as_typed(typed: &str) -> Result<(Vec<u8>, &'static str), Fatal> {
+    let json = checked_value_of(typed).map_err(Fatal::setup)?;
+    // A string is text, with or without quotes.
+    Ok(match serde_json::from_str::<String>(json.get()) {
+        Ok(text) => (text.into_bytes(), "text/plain"),
+        Err(_) => (json.get().as_bytes().to_vec(), "application/json"),
+    })
 }

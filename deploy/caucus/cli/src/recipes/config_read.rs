@@ -3,13 +3,10 @@
 use std::io::IsTerminal as _;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use caucus_http_types::config::ConfigPaths;
 use caucus_sdk::ResumingStream;
-use caucus_sdk::config::StoredValue;
 
 use super::request::RecipeArgs;
-use crate::endpoints::{Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::output::{for_output, print_bytes};
 use crate::request::{Query, get};
@@ -32,20 +29,10 @@ impl ConfigReadArgs {
         Query(query.0.clone()).flag("consistency=serializable", self.serializable)
     }
 
-    /// Sends a read and returns its body. A node that has no serializable reads serves a linearizable one.
-    async fn send(self, endpoints: &Endpoints, query: &Query) -> Result<Bytes, Error> {
-        match endpoints.send(&get(self.add(query).0)).await {
-            Err(error) if self.serializable && is_unsupported(&error) => {
-                endpoints.send(&get(query.0.clone())).await
-            }
-            result => result,
-        }
-    }
-
     /// Prints the response to a read.
     pub(super) async fn print(self, query: Query, target: &RecipeArgs) -> Result<(), Fatal> {
         let endpoints = target.cluster.connect()?;
-        let body = self.send(&endpoints, &query).await?;
+        let body = endpoints.send(&get(self.add(&query).0)).await?;
         let response = for_output(target.output, endpoints.read(&body)?);
         target.output.print(&response)
     }
@@ -53,13 +40,8 @@ impl ConfigReadArgs {
     /// Prints the stored bytes of a value.
     pub(super) async fn print_raw(self, query: Query, target: &RecipeArgs) -> Result<(), Fatal> {
         let endpoints = target.cluster.connect()?;
-        let raw = Query(query.0.clone()).flag("raw", true);
-        let bytes = match self.send(&endpoints, &raw).await {
-            Err(error) if is_unsupported(&error) => {
-                StoredValue::decode(endpoints.send_for(&get(query.0)).await?)?.bytes
-            }
-            result => result?,
-        };
+        let raw = self.add(&query.flag("raw", true));
+        let bytes = endpoints.send(&get(raw.0)).await?;
         print_bytes(&bytes)?;
         match std::io::stdout().is_terminal() && !bytes.ends_with(b"\n") {
             true => print_bytes(b"\n"),
@@ -91,19 +73,10 @@ impl ConfigReadArgs {
     /// Prints the messages of a watch until it is interrupted.
     pub(super) async fn watch(self, query: Query, target: &RecipeArgs) -> Result<(), Fatal> {
         let endpoints = Arc::new(target.cluster.connect()?);
-        let query = query.flag("watch", true);
-        let open =
-            |path| ResumingStream::new(endpoints.clone(), path, false).with_heartbeat_positions();
-        let mut stream = open(self.add(&query).0);
-        let mut may_fall_back = self.serializable;
+        let path = self.add(&query.flag("watch", true)).0;
+        let mut stream = ResumingStream::new(endpoints, path, false).with_heartbeat_positions();
         loop {
-            let message = match stream.next_line().await {
-                Err(error) if may_fall_back && is_unsupported(&error) => {
-                    (stream, may_fall_back) = (open(query.0.clone()), false);
-                    continue;
-                }
-                line => Message::read(&line?)?,
-            };
+            let message = Message::read(&stream.next_line().await?)?;
             let shown = for_output(target.output, message.text);
             if !has_reader(target.output.print_message(&shown))? {
                 return Ok(());
@@ -113,9 +86,4 @@ impl ConfigReadArgs {
             }
         }
     }
-}
-
-/// Whether a node of an earlier release has refused a parameter.
-fn is_unsupported(error: &Error) -> bool {
-    error.code() == Some("unknown_query_parameter")
 }

@@ -1,8 +1,7 @@
 //! Parses configuration files for the server and the command line. Parsing never changes the stored bytes.
 //!
-//! The functions block, and need no large stack.
+//! A file's content type can declare its charset. The functions block, and need no large stack.
 
-mod decode;
 mod env;
 mod format;
 mod json;
@@ -14,9 +13,8 @@ mod toml;
 mod tree;
 mod yaml;
 
-pub(crate) use self::decode::decode;
 pub use self::format::{Format, content_type_of_file};
 pub(crate) use self::format::{JSON_FILE, essence};
-pub(crate) use self::parse::documents;
 pub use self::parse::{SyntaxError, check, check_until, pairs};
+pub(crate) use self::parse::{decode, documents};
 pub(crate) use self::tree::SourceValue;

@@ -1,10 +1,13 @@
 //! Selects the parser of a format, and describes its errors.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use caucus_text::charset_of;
+
 use super::tree::{SourceNode, SourceValue};
-use super::{Format, decode, env, json, properties, toml, yaml};
+use super::{Format, env, json, properties, toml, yaml};
 use crate::violation::printable;
 
 /// The time limit of [`check`].
@@ -64,23 +67,40 @@ pub(super) struct FlatEntry {
 }
 
 /// Checks the syntax of a file, its nesting and the expansion of its aliases.
-pub fn check(format: Format, bytes: &[u8]) -> Result<(), SyntaxError> {
-    check_until(format, bytes, Instant::now() + CHECK_TIME_LIMIT)
+pub fn check(format: Format, content_type: &str, bytes: &[u8]) -> Result<(), SyntaxError> {
+    check_until(
+        format,
+        content_type,
+        bytes,
+        Instant::now() + CHECK_TIME_LIMIT,
+    )
 }
 
 /// Like [`check`], with a deadline. Only YAML is interrupted; the other parsers take linear time.
-pub fn check_until(format: Format, bytes: &[u8], deadline: Instant) -> Result<(), SyntaxError> {
-    match format.is_flat() {
-        true => entries(format, bytes).map(drop),
-        false => documents(format, bytes, deadline).map(drop),
+pub fn check_until(
+    format: Format,
+    content_type: &str,
+    bytes: &[u8],
+    deadline: Instant,
+) -> Result<(), SyntaxError> {
+    let text = decode(format, content_type, bytes)?;
+    if format.is_flat() {
+        entries(format, &text).map(drop)
+    } else {
+        documents(format, &text, deadline).map(drop)
     }
 }
 
 /// Returns the names and values of a [flat](Format::is_flat) file in its order. A repeated name has its last value.
 /// References such as `${HOME}` are not expanded.
-pub fn pairs(format: Format, bytes: &[u8]) -> Result<Vec<(String, String)>, SyntaxError> {
+pub fn pairs(
+    format: Format,
+    content_type: &str,
+    bytes: &[u8],
+) -> Result<Vec<(String, String)>, SyntaxError> {
+    let text = decode(format, content_type, bytes)?;
     let (mut pairs, mut positions) = (Vec::new(), HashMap::new());
-    for FlatEntry { name, value, .. } in entries(format, bytes)? {
+    for FlatEntry { name, value, .. } in entries(format, &text)? {
         let at = *positions.entry(name.clone()).or_insert(pairs.len());
         match pairs.get_mut(at) {
             Some(pair) => *pair = (name, value),
@@ -90,11 +110,25 @@ pub fn pairs(format: Format, bytes: &[u8]) -> Result<Vec<(String, String)>, Synt
     Ok(pairs)
 }
 
-fn entries(format: Format, bytes: &[u8]) -> Result<Vec<FlatEntry>, SyntaxError> {
-    let file = decode(format, bytes)?;
-    let text = file.text.replace("\r\n", "\n").replace('\r', "\n");
+/// Returns the text of a file, without a byte-order mark.
+pub(crate) fn decode<'a>(
+    format: Format,
+    content_type: &str,
+    bytes: &'a [u8],
+) -> Result<Cow<'a, str>, SyntaxError> {
+    caucus_text::decode(bytes, charset_of(content_type)).map_err(|error| {
+        let why = format!(
+            "{}, or declare its charset in its content type",
+            error.cause
+        );
+        SyntaxError::new(format, error.line, &why)
+    })
+}
+
+fn entries(format: Format, text: &str) -> Result<Vec<FlatEntry>, SyntaxError> {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let entries = match format {
-        Format::Properties => properties::parse(&text, file.is_latin1),
+        Format::Properties => properties::parse(&text),
         Format::Env => env::parse(&text),
         Format::Json | Format::Yaml | Format::Toml => {
             let why = "only properties and .env files consist of names and strings";
@@ -107,19 +141,15 @@ fn entries(format: Format, bytes: &[u8]) -> Result<Vec<FlatEntry>, SyntaxError> 
 /// Returns the documents of a file. There is at least one, and only YAML can have more.
 pub(crate) fn documents(
     format: Format,
-    bytes: &[u8],
+    text: &str,
     deadline: Instant,
 ) -> Result<Vec<SourceValue>, SyntaxError> {
-    let parse = |parser: &dyn Fn(&str) -> Result<Vec<SourceValue>, SyntaxError>| {
-        let text = decode(format, bytes)?.text;
-        parser(&text).map_err(|error| error.with_lookalike(&text))
-    };
-    match format {
-        Format::Json => parse(&|text| Ok(vec![json::parse(text)?])),
-        Format::Yaml => parse(&|text| yaml::parse(text, deadline)),
-        Format::Toml => parse(&|text| Ok(vec![toml::parse(text)?])),
+    let documents = match format {
+        Format::Json => json::parse(text).map(|document| vec![document]),
+        Format::Yaml => yaml::parse(text, deadline),
+        Format::Toml => toml::parse(text).map(|document| vec![document]),
         Format::Properties | Format::Env => {
-            let members = entries(format, bytes)?.into_iter().map(|entry| {
+            let members = entries(format, text)?.into_iter().map(|entry| {
                 let value = SourceNode::Scalar(entry.value.into());
                 (entry.name, SourceValue::new(entry.line, value))
             });
@@ -128,5 +158,6 @@ pub(crate) fn documents(
                 SourceNode::Map(members.collect()),
             )])
         }
-    }
+    };
+    documents.map_err(|error| error.with_lookalike(text))
 }

@@ -7,7 +7,7 @@ use super::{Format, SyntaxError};
 const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
 
 /// Parses a text whose line breaks are `\n`.
-pub(super) fn parse(text: &str, is_latin1: bool) -> Result<Vec<FlatEntry>, SyntaxError> {
+pub(super) fn parse(text: &str) -> Result<Vec<FlatEntry>, SyntaxError> {
     let mut lines = (1..).zip(text.split('\n').map(|it| it.trim_start_matches(BLANKS)));
     let mut entries = Vec::new();
     while let Some((line, mut part)) = lines.next() {
@@ -22,12 +22,6 @@ pub(super) fn parse(text: &str, is_latin1: bool) -> Result<Vec<FlatEntry>, Synta
         }
         joined.push_str(part);
         let invalid = |why| SyntaxError::new(Format::Properties, line, why);
-        // Latin-1 has control characters where Windows-1252 has the euro sign and typographic quotes.
-        if is_latin1 && joined.contains(|it| ('\u{80}'..='\u{9f}').contains(&it)) {
-            return Err(invalid(
-                "the line is neither UTF-8 nor Latin-1 text; save the file as UTF-8",
-            ));
-        }
         let (name, value) = split(&joined);
         let (name, value) = (unescape(name), unescape(value));
         let (name, value) = (name.map_err(invalid)?, value.map_err(invalid)?);

@@ -7,14 +7,15 @@ use serde_json::{Value, json};
 use super::*;
 
 fn parsed(format: Format, bytes: &[u8]) -> Vec<Value> {
-    let documents = documents(format, bytes, Instant::now() + Duration::from_secs(3600));
+    let text = decode(format, "", bytes).unwrap_or_else(|error| panic!("{error}"));
+    let documents = documents(format, &text, Instant::now() + Duration::from_secs(3600));
     let documents = documents.unwrap_or_else(|error| panic!("{error}"));
     documents.iter().map(SourceValue::to_json).collect()
 }
 
 #[track_caller]
 fn assert_invalid(format: Format, bytes: impl AsRef<[u8]>, line: usize, cause: &str) {
-    let error = check(format, bytes.as_ref()).expect_err(cause);
+    let error = check(format, "", bytes.as_ref()).expect_err(cause);
     assert!(
         error.line == line && error.message.contains(cause),
         "{error}"
@@ -61,19 +62,34 @@ fn encodings_and_line_breaks_do_not_change_the_result() {
         (Format::Env, "a=é😀\nb='c'\n"),
     ] {
         let windows = text.replace('\n', "\r\n");
-        for text in [text, &windows, &format!("\u{feff}{windows}")] {
-            let little = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
-            let big = Vec::from_iter(text.encode_utf16().flat_map(u16::to_be_bytes));
-            for bytes in [text.as_bytes(), &little, &big] {
+        for text in [text, &windows] {
+            let marked = format!("\u{feff}{text}");
+            let little = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+            let big = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_be_bytes));
+            for bytes in [text.as_bytes(), marked.as_bytes(), &little, &big] {
                 assert_eq!(parsed(format, bytes), [json!({"a": "é😀", "b": "c"})]);
             }
         }
     }
+}
+
+#[test]
+fn an_encoding_is_never_guessed() {
+    let latin1 = b"city=Z\xfcrich";
+    let declared = "text/x-java-properties; charset=iso-8859-1";
     assert_eq!(
-        parsed(Format::Properties, b"#\x80\na=\xe9"),
-        [json!({"a": "é"})]
+        pairs(Format::Properties, declared, latin1),
+        Ok(vec![("city".to_owned(), "Zürich".to_owned())])
     );
-    assert_invalid(Format::Properties, b"a=1\nb=\x80", 2, "Latin-1");
+    let remedy = "convert the file to UTF-8, or declare its charset";
+    assert_invalid(Format::Properties, latin1, 1, remedy);
+    assert_invalid(
+        Format::Properties,
+        b"city=Z\xc3\xbcrich\n# caf\xe9",
+        2,
+        remedy,
+    );
+    assert_invalid(Format::Properties, b"a\0=\x001\0", 1, remedy);
     assert_invalid(Format::Yaml, b"a: 1\nb: \xe9", 2, "UTF-8");
     assert_invalid(Format::Env, b"\xff\xfea\0\n\0\0\xd8", 2, "UTF-16");
     assert_invalid(Format::Properties, b"ab=1\n\0", 2, "NUL");
@@ -148,18 +164,18 @@ fn flat_files_give_literal_pairs_in_order() {
     ];
     let expected = expected.map(|(name, value)| (name.to_owned(), value.to_owned()));
     for (format, text) in [(Format::Env, env), (Format::Properties, properties)] {
-        assert_eq!(pairs(format, text.as_bytes()), Ok(expected.to_vec()));
+        assert_eq!(pairs(format, "", text.as_bytes()), Ok(expected.to_vec()));
     }
     let escaped = parsed(Format::Properties, br"a\ \=b=\ud83d\ude00");
     assert_eq!(escaped, [json!({"a =b": "😀"})]);
-    assert!(pairs(Format::Yaml, b"a: b").is_err());
+    assert!(pairs(Format::Yaml, "", b"a: b").is_err());
 }
 
 #[test]
 fn nesting_aliases_and_time_have_limits() {
     let nested = |depth: usize, inner: &str| "[".repeat(depth) + inner + &"]".repeat(depth);
     for format in [Format::Json, Format::Yaml] {
-        assert_eq!(check(format, nested(127, "1").as_bytes()), Ok(()));
+        assert_eq!(check(format, "", nested(127, "1").as_bytes()), Ok(()));
         assert_invalid(format, nested(128, "1"), 1, "127 levels");
     }
     let through_alias = format!("- &a {}\n- {}", nested(70, "1"), nested(70, "*a"));
@@ -171,7 +187,7 @@ fn nesting_aliases_and_time_have_limits() {
     let level = |n: usize| format!("- &a{} [{}]\n", n + 1, format!("*a{n},").repeat(10));
     let bomb = "- &a0 x\n".to_owned() + &String::from_iter((0..9).map(level));
     assert_invalid(Format::Yaml, bomb, 7, "16 MiB");
-    let late = check_until(Format::Yaml, b"a: 1", Instant::now());
+    let late = check_until(Format::Yaml, "", b"a: 1", Instant::now());
     assert!(late.is_err_and(|error| error.timed_out));
 }
 
@@ -184,7 +200,7 @@ fn fuzz_config_formats() {
         "{\"a\": [1, null]}",
     ];
     let is_valid = |text: &str| {
-        let results = Format::ALL.map(|format| check(format, text.as_bytes()));
+        let results = Format::ALL.map(|format| check(format, "", text.as_bytes()));
         results.iter().any(Result::is_ok)
     };
     caucus_fuzz::Fuzzer::new(corpus)

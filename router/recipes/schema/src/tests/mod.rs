@@ -386,6 +386,18 @@ fn json_that_parsers_read_differently_is_refused() {
 }
 
 #[test]
+fn a_file_is_validated_in_its_declared_charset() {
+    let schema = json!({"x-caucus-formats": ["properties"], "const": {"city": "Zürich"}});
+    let check_as = |content_type| {
+        let file = (content_type, b"city=Z\xfcrich".into());
+        check_typed(schema.to_string().into(), file, AMPLE)
+    };
+    assert!(check_as("text/x-java-properties; charset=ISO-8859-1").is_ok());
+    let error = check_as("text/x-java-properties").expect_err("the file is not UTF-8");
+    assert!(error.to_string().contains("not UTF-8"), "{error}");
+}
+
+#[test]
 fn embedded_json_cannot_nest_the_markers_of_the_parser() {
     let schema = json!({
         "$schema": "http://json-schema.org/draft-07/schema#",

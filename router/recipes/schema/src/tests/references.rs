@@ -1,4 +1,4 @@
-//! References, sizes and the compatibility with earlier releases.
+//! References, sizes and stored schemas.
 
 use std::time::Instant;
 
@@ -20,8 +20,8 @@ fn admit(schema: &str, admission: Admission) -> Result<(), Error> {
     crate::run(&[job], Instant::now() + AMPLE)
 }
 
-/// Each schema requires an integer, and needs a feature that nodes below format level 12 lack.
-fn new_forms() -> Vec<Value> {
+/// Each schema requires an integer.
+fn integer_schemas() -> Vec<Value> {
     let integer = json!({"type": "integer"});
     vec![
         json!({"$ref": "#/components/schemas/N", "components": {"schemas": {"N": integer}}}),
@@ -49,44 +49,25 @@ fn new_forms() -> Vec<Value> {
 
 #[test]
 fn references_within_the_document_are_resolved() {
-    for schema in new_forms() {
+    for schema in integer_schemas() {
         assert!(fields(&schema, &json!(1)).is_empty(), "{schema}");
         assert_eq!(fields(&schema, &json!("1")), [""], "{schema}");
     }
 }
 
 #[test]
-fn new_forms_wait_for_format_level_12() {
-    for schema in new_forms() {
-        let result = admit(&schema.to_string(), Admission::Portable);
-        assert!(
-            matches!(result, Err(Error::NotPortable { .. })),
-            "{schema}: {result:?}"
-        );
-    }
+fn unusual_schemas_are_admitted() {
     for schema in [
         json!(true),
         json!({"$id": "urn:a", "items": {"$ref": "#/$defs/a%20b"}, "$defs": {"a b": {"pattern": "^\\d+$"}}}),
         json!({"$schema": DRAFT4, "id": "not a URI", "additionalProperties": {"$ref": "#", "id": "#a"}}),
+        json!({"pattern": r"^[\w-.]+$"}),
     ] {
-        let result = admit(&schema.to_string(), Admission::Portable);
-        assert!(result.is_ok(), "{schema}: {result:?}");
+        for admission in [Admission::New, Admission::Stored] {
+            let result = admit(&schema.to_string(), admission);
+            assert!(result.is_ok(), "{schema}: {result:?}");
+        }
     }
-}
-
-#[test]
-fn annex_b_patterns_wait_for_format_level_13() {
-    let schema = json!({"pattern": r"^[\w-.]+$"}).to_string();
-    for admission in [Admission::Portable, Admission::StrictPatterns] {
-        let result = admit(&schema, admission);
-        assert!(
-            matches!(result, Err(Error::NotPortable { level: 13, .. })),
-            "{result:?}"
-        );
-    }
-    assert!(admit(&schema, Admission::New).is_ok());
-    assert!(admit(&schema, Admission::Stored).is_ok());
-    assert!(admit(r#"{"pattern": "^(?!a)"}"#, Admission::StrictPatterns).is_ok());
 }
 
 #[test]

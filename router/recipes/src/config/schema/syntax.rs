@@ -38,7 +38,7 @@ pub async fn check_syntax(
         // Malformed values of this type are rejected earlier.
         let is_checked = essence.trim().eq_ignore_ascii_case("application/json");
         let format = Format::of(&record.content_type, &path.to_string());
-        Some((path, format.filter(|_| !is_checked)?, record.value))
+        Some((path, format.filter(|_| !is_checked)?, record))
     }));
     let mut report = SyntaxReport {
         errors: Vec::new(),
@@ -56,8 +56,13 @@ pub async fn check_syntax(
     };
     let (sender, results) = std::sync::mpsc::sync_channel(files.len());
     let check_all = move || {
-        for (path, format, bytes) in files {
-            let result = formats::check_until(format, &bytes, deadline.into_std());
+        for (path, format, record) in files {
+            let result = formats::check_until(
+                format,
+                &record.content_type,
+                &record.value,
+                deadline.into_std(),
+            );
             if sender.send((path, result)).is_err() {
                 break;
             }

@@ -123,7 +123,7 @@ fn expand(name: &str, value: &StoredValue) -> Result<Vec<(String, Vec<u8>)>, Str
         let variable = variable_name(name).to_ascii_uppercase();
         return Ok(vec![(variable, single_line(&value.bytes).to_vec())]);
     };
-    let entries = pairs(format, &value.bytes);
+    let entries = pairs(format, &value.content_type, &value.bytes);
     let entries = entries.map_err(|error| format!("`{}` has {error}", value.path))?;
     let variables = entries.into_iter().map(|(key, text)| {
         let variable = match format == Format::Env {
@@ -224,6 +224,30 @@ mod tests {
         assert_eq!(convert(&args, &values).unwrap(), ["PATH=x", "USER=x"]);
         args.name_prefix = "LD_".to_owned();
         assert!(convert(&args, &values).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_file_is_decoded_in_its_declared_charset_or_rejected() {
+        let expand_as = |content_type: &str, bytes: &'static [u8]| {
+            let value = StoredValue {
+                path: "a/app.properties".to_owned(),
+                bytes: bytes.into(),
+                content_type: content_type.to_owned(),
+                meta: Default::default(),
+            };
+            expand("app.properties", &value)
+        };
+        assert_eq!(
+            expand_as(
+                "text/x-java-properties; charset=iso-8859-1",
+                b"city=Z\xfcrich"
+            ),
+            Ok(vec![("CITY".to_owned(), "Zürich".into())])
+        );
+        let stray_byte = b"# caf\xe9\ncity=Z\xc3\xbcrich";
+        let error = expand_as("text/x-java-properties", stray_byte).unwrap_err();
+        let expected = "`a/app.properties` has invalid properties at line 1: not UTF-8";
+        assert!(error.starts_with(expected), "{error}");
     }
 
     #[test]

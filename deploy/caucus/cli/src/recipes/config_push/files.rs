@@ -18,35 +18,39 @@ const TOTAL_BYTES_MAX: usize = 256 << 20;
 const BOOKKEEPING: &str =
     ".git .gitattributes .gitignore .gitkeep .gitmodules .github .hg .svn .DS_Store Thumbs.db";
 
-/// A pattern of `--exclude`.
+/// A pattern of `--exclude` or `--charset`.
 #[derive(Debug, Clone)]
-pub(super) struct Exclusion(GlobMatcher);
+pub(super) struct NamePattern(GlobMatcher);
 
-impl Exclusion {
+impl NamePattern {
     /// As in `.gitignore`, a pattern without an inner slash applies at any depth.
-    pub(super) fn parse(pattern: &str) -> Result<Exclusion, globset::Error> {
+    pub(super) fn parse(pattern: &str) -> Result<NamePattern, globset::Error> {
         let pattern = pattern.trim_end_matches('/');
         let pattern = match pattern.contains('/') {
             true => pattern.trim_start_matches("./").trim_start_matches('/'),
             false => &format!("**/{pattern}"),
         };
         let glob = GlobBuilder::new(pattern).literal_separator(true).build()?;
-        Ok(Exclusion(glob.compile_matcher()))
+        Ok(NamePattern(glob.compile_matcher()))
+    }
+
+    /// Whether a relative name, or a directory above it, matches.
+    pub(super) fn matches(&self, name: &str) -> bool {
+        let mut ancestors = Path::new(name).ancestors();
+        ancestors.any(|path| self.0.is_match(path))
     }
 }
 
 /// Whether a relative name, or a directory above it, is neither published nor pruned.
-pub(super) fn is_excluded(name: &str, exclusions: &[Exclusion]) -> bool {
+pub(super) fn is_excluded(name: &str, exclusions: &[NamePattern]) -> bool {
     let is_bookkeeping = |segment: &str| BOOKKEEPING.split(' ').any(|it| it == segment);
-    let mut ancestors = Path::new(name).ancestors();
-    name.split('/').any(is_bookkeeping)
-        || ancestors.any(|path| exclusions.iter().any(|it| it.0.is_match(path)))
+    name.split('/').any(is_bookkeeping) || exclusions.iter().any(|pattern| pattern.matches(name))
 }
 
 struct DirectoryWalk<'a> {
     /// The canonical path of the directory.
     root: PathBuf,
-    exclusions: &'a [Exclusion],
+    exclusions: &'a [NamePattern],
     /// The canonical paths of the directories that are being read.
     open: Vec<PathBuf>,
     files: BTreeMap<String, Vec<u8>>,
@@ -61,7 +65,7 @@ fn unusable(path: &Path, why: impl std::fmt::Display) -> Fatal {
 /// Returns the contents of all files by their names relative to `directory`.
 pub(super) fn read(
     directory: &Path,
-    exclusions: &[Exclusion],
+    exclusions: &[NamePattern],
 ) -> Result<BTreeMap<String, Vec<u8>>, Fatal> {
     let root = directory.canonicalize();
     let root = root.map_err(|error| unusable(directory, error))?;
@@ -148,7 +152,7 @@ mod tests {
             ("x", ".git/config", true),
             ("x", ".env", false),
         ] {
-            let exclusions = [Exclusion::parse(pattern).unwrap()];
+            let exclusions = [NamePattern::parse(pattern).unwrap()];
             assert_eq!(is_excluded(name, &exclusions), expected, "{pattern} {name}");
         }
     }

@@ -1,5 +1,6 @@
 //! `caucus config push`: publishes the changed files of a directory.
 
+mod charsets;
 mod files;
 mod plan;
 
@@ -13,7 +14,8 @@ use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde::{Deserialize, Serialize};
 
-use self::files::Exclusion;
+use self::charsets::CharsetRule;
+use self::files::NamePattern;
 use self::plan::FileChange;
 use super::config::at;
 use super::request::RecipeArgs;
@@ -47,8 +49,11 @@ pub struct PushArgs {
     #[arg(long)]
     in_parts: bool,
     /// Neither publish nor prune the names that match this pattern, such as '*.md' or 'secrets/'.
-    #[arg(long, value_name = "PATTERN", value_parser = Exclusion::parse)]
-    exclude: Vec<Exclusion>,
+    #[arg(long, value_name = "PATTERN", value_parser = NamePattern::parse)]
+    exclude: Vec<NamePattern>,
+    /// Declare the charset of the files that match a pattern, such as '*.properties=iso-8859-1'. The last match applies.
+    #[arg(long, value_name = "PATTERN=CHARSET", value_parser = CharsetRule::parse)]
+    charset: Vec<CharsetRule>,
     /// Publish files with syntax errors.
     #[arg(long)]
     allow_syntax_errors: bool,
@@ -139,15 +144,7 @@ async fn find_changes(args: &PushArgs, client: &Client) -> Result<Vec<FileChange
         let name = value.path.get(prefix.len() + 1..).unwrap_or_default();
         !files::is_excluded(name, &args.exclude)
     });
-    let (mut changes, deletions) = plan::compare(prefix, files, values);
-    // Release 0.5.0, which rejects `raw`, returns JSON without its final newline, so that every such file would seem changed.
-    if let Some(padded) = changes.iter().find(|change| change.only_pads_json()) {
-        let request = Ask::new(Method::GET, at(&padded.path).flag("raw", true).0);
-        let raw = client.endpoints().send(&request).await;
-        if raw.is_err_and(|error| error.code() == Some("unknown_query_parameter")) {
-            changes.retain(|change| !change.only_pads_json());
-        }
-    }
+    let (mut changes, deletions) = plan::compare(prefix, files, values, &args.charset);
     match &deletions[..] {
         _ if args.prune => changes.extend(deletions),
         [] => {}
@@ -171,18 +168,24 @@ fn warn_unless_syntax(warning: &str) {
 
 fn check_syntax(args: &PushArgs, changes: &[FileChange]) -> Result<(), Fatal> {
     let mut is_refused = false;
+    let mut has_undecodable = false;
     for change in changes {
-        let checked = change.new.as_ref().and_then(|(content_type, bytes)| {
-            let format = Format::of(content_type, &change.path)?;
-            Some(formats::check(format, bytes))
-        });
-        if let Some(Err(error)) = checked {
+        let Some((content_type, bytes)) = &change.new else {
+            continue;
+        };
+        if let Some(format) = Format::of(content_type, &change.path)
+            && let Err(error) = formats::check(format, content_type, bytes)
+        {
+            has_undecodable |= plan::readable(content_type, bytes).is_none();
             let name = &change.path[args.prefix.trim_end_matches('/').len() + 1..];
             let file = args.directory.join(name);
             is_refused = !args.allow_syntax_errors;
             let severity = if is_refused { "error" } else { "warning" };
             notice!("{severity}: {}: {error}", file.display());
         }
+    }
+    if has_undecodable {
+        notice!("--charset PATTERN=CHARSET declares the charset of files that are not UTF-8");
     }
     match is_refused {
         true => Err(Fatal::setup(
