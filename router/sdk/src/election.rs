@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use caucus_http_types::RESERVED_FIELD_FAULT;
 use caucus_http_types::elections::{self, Candidacy, Elected};
 use hyper::Method;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::endpoints::{Ask, Error, none_if};
+use crate::endpoints::{Ask, Error, Problem, none_if};
 use crate::hold::{Acquisition, GuardOptions, HoldGuard};
 use crate::lease::requested_ttl;
 use crate::{Client, Lease, encoded};
@@ -22,7 +23,8 @@ pub struct Campaign {
     path: String,
     guard: GuardOptions,
     wait: Duration,
-    value: Box<RawValue>,
+    /// The proclaimed value, or the reason why it cannot be sent.
+    value: Result<Box<RawValue>, Problem>,
 }
 
 impl Campaign {
@@ -63,23 +65,25 @@ impl Campaign {
     }
 
     /// Sets the value that the leader proclaims. The default is an empty string.
-    pub fn value(self, value: Value) -> Campaign {
-        self.value_as_written(written(&value))
+    pub fn value(mut self, value: Value) -> Campaign {
+        self.value = written(&value);
+        self
     }
 
     /// Sets the proclaimed value as raw JSON, preserving its exact numbers and key order.
     pub fn value_as_written(mut self, value: Box<RawValue>) -> Campaign {
-        self.value = value;
+        self.value = Ok(value);
         self
     }
 
     /// Waits until this candidate is the leader.
     pub async fn lead(self) -> Result<Leadership, Error> {
+        let value = self.value.map_err(Error::Refused)?;
         let make_request = |left: Duration| {
             let body = elections::Campaign {
                 ttl: Some(requested_ttl(self.guard.lease_ttl_s())),
                 wait: Some(left.as_secs_f64()),
-                value: Some(&self.value),
+                value: Some(&value),
                 lease: None,
             };
             Ask::post(format!("{}/campaign", self.path), &body)
@@ -142,7 +146,8 @@ impl Leadership {
 
     /// Updates the proclaimed value.
     pub async fn proclaim(&self, value: Value) -> Result<(), Error> {
-        self.proclaim_as_written(&written(&value)).await
+        let value = written(&value).map_err(Error::Refused)?;
+        self.proclaim_as_written(&value).await
     }
 
     /// Like `proclaim`, with raw JSON that keeps its exact numbers and key order.
@@ -162,8 +167,12 @@ impl Leadership {
     }
 }
 
-fn written(value: &Value) -> Box<RawValue> {
-    to_raw_value(value).expect("the value serializes to JSON")
+fn written(value: &Value) -> Result<Box<RawValue>, Problem> {
+    to_raw_value(value).map_err(|_| Problem {
+        code: "malformed_json".to_owned(),
+        detail: RESERVED_FIELD_FAULT.to_owned(),
+        retryable: false,
+    })
 }
 
 #[cfg(test)]
@@ -173,6 +182,14 @@ mod tests {
     #[test]
     fn the_default_value_is_an_empty_string() {
         let client = Client::new(&["http://127.0.0.1:1".to_owned()]).unwrap();
-        assert_eq!(client.election("a").value.get(), "\"\"");
+        assert_eq!(client.election("a").value.unwrap().get(), "\"\"");
+    }
+
+    #[tokio::test]
+    async fn a_value_with_the_reserved_field_is_refused() {
+        let client = Client::new(&["http://127.0.0.1:1".to_owned()]).unwrap();
+        let value = serde_json::json!({"$serde_json::private::RawValue": 1});
+        let error = client.election("a").value(value).lead().await.unwrap_err();
+        assert_eq!(error.code(), Some("malformed_json"));
     }
 }

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use caucus_http_types::{RESERVED_FIELD_FAULT, has_reserved_field};
 use serde::Serialize;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -113,6 +114,14 @@ fn text_of(value: &(impl Serialize + ?Sized)) -> String {
 /// both cases.
 pub fn value_of(text: &str) -> Box<RawValue> {
     json_of(text).unwrap_or_else(|| string(text))
+}
+
+/// Like [`value_of`], for a value that is sent to the cluster. JSON that the cluster refuses must not become a string.
+pub(crate) fn checked_value_of(text: &str) -> Result<Box<RawValue>, &'static str> {
+    if has_reserved_field(text) {
+        return Err(RESERVED_FIELD_FAULT);
+    }
+    Ok(value_of(text))
 }
 
 /// Returns the text verbatim as JSON if it is valid. A scalar must also be representable: `12e5555`, a short commit
@@ -232,6 +241,8 @@ mod tests {
         ] {
             assert_eq!(value_of(typed).get(), json);
         }
+        let reserved = checked_value_of(r#"{"$serde_json::private::RawValue": 1}"#);
+        assert_eq!(reserved.err(), Some(RESERVED_FIELD_FAULT));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use hyper::header::CONTENT_TYPE;
 
 use crate::client_args::ClientArgs;
 use crate::fatal::Fatal;
-use crate::json::value_of;
+use crate::json::checked_value_of;
 use crate::request::{body, post};
 use crate::text;
 
@@ -146,7 +146,10 @@ fn compare(text: &str) -> Result<TxnCompare<'_>, Fatal> {
                 |_| Fatal::failed(format!("--if: count must not be negative, but is `{text}`"));
             compare.count = Some(u64::try_from(number?).map_err(negative)?);
         }
-        "value" => compare.value = Some(Cow::Owned(value_of(text))),
+        "value" => {
+            let value = checked_value_of(text).map_err(Fatal::setup)?;
+            compare.value = Some(Cow::Owned(value));
+        }
         _ => {
             return Err(Fatal::setup(format!(
                 "--if supports the fields version, create_revision, revision, number, count, value, not `{field}`"
@@ -200,7 +203,7 @@ fn operation(text: &str) -> Result<TxnOperation<'_>, String> {
         ("delete", _) if !has_rest => TxnOperation::Delete(span(key)),
         ("put", Some(text)) => TxnOperation::Put(TxnPut {
             key: Some(key.into()),
-            value: Some(Cow::Owned(value_of(text))),
+            value: Some(Cow::Owned(checked_value_of(text)?)),
             ..TxnPut::default()
         }),
         ("append", Some(text)) => TxnOperation::append(key, text),

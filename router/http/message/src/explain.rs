@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use caucus_http_types::{RESERVED_FIELD_FAULT, is_reserved_field_error};
 use serde::Deserialize;
 use serde_json::error::Category;
 use serde_path_to_error::{Path, Segment};
@@ -56,6 +57,7 @@ fn describe(error: &serde_json::Error, path: &Path) -> String {
             let wanted = wanted(expected, field.unwrap_or_default());
             format!("{wanted}, not {}", shortened(found))
         }
+        None if is_reserved_field_error(error) => RESERVED_FIELD_FAULT.to_owned(),
         None => shortened(message).into_owned(),
     };
     match joined(&segments) {
@@ -144,6 +146,10 @@ mod tests {
             (
                 r#"{"ttl": 1, "more": [{"ttl": 2}, {"ttl": {}}]}"#,
                 "`more[1].ttl`: a whole number of seconds, not map",
+            ),
+            (
+                r#"{"ttl": 1, "value": [{"$serde_json::private::RawValue": 1}]}"#,
+                format!("`value`: {RESERVED_FIELD_FAULT}").as_str(),
             ),
             (
                 r#"{"ttl": 1, "more": 1}"#,

@@ -243,6 +243,11 @@ mod tests {
                 b"\"\\ud800\"",
                 r#""value64":"Ilx1ZDgwMCI=""#,
             ),
+            (
+                "application/json",
+                br#"{"$serde_json::private::RawValue":1}"#,
+                r#""value64":"eyIkc2VyZGVfanNvbjo6cHJpdmF0ZTo6UmF3VmFsdWUiOjF9""#,
+            ),
         ] {
             assert_eq!(value_json(content_type, value), expected);
         }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use caucus_api::limits::CONTENT_TYPE_BYTES_MAX;
+use caucus_http_types::{RESERVED_FIELD_FAULT, has_reserved_field};
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
@@ -90,6 +91,9 @@ pub fn check_typed(content_type: &str, value: &[u8]) -> Option<Result<(), JsonFa
 pub fn check_readable(json: &str) -> Result<(), &'static str> {
     if has_lone_surrogate(json) {
         return Err("it contains an unpaired surrogate, such as \"\\ud800\"");
+    }
+    if has_reserved_field(json) {
+        return Err(RESERVED_FIELD_FAULT);
     }
     let is_number = json
         .trim_start()
@@ -254,6 +258,7 @@ mod tests {
             r#""\ud800x\udc00""#,
             r#"{"\uDC00": 1}"#,
             r#""\\\udfff""#,
+            r#"[{"$serde_json::private::RawValue": "1"}]"#,
             "12e5555",
             " -1e999 ",
         ] {

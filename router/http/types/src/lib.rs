@@ -47,7 +47,10 @@ pub mod undo;
 pub mod watch;
 
 pub use bytes::Key;
-pub use scalars::{Json, Text, Thousandths, given, is_default, or_default};
+pub use scalars::{
+    Json, RESERVED_FIELD_FAULT, Text, Thousandths, given, has_reserved_field, is_default,
+    is_reserved_field_error, or_default,
+};
 
 #[cfg(test)]
 mod tests {

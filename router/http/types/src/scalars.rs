@@ -7,6 +7,25 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
+/// The reason why `serde_json` rejects well-formed JSON as a [`RawValue`].
+pub const RESERVED_FIELD_FAULT: &str = "an object starts with the reserved field `$serde_json::private::RawValue`; rename the field, or store the value under another content type";
+
+/// Whether [`RESERVED_FIELD_FAULT`] describes the error. The library identifies that error only by its message.
+pub fn is_reserved_field_error(error: &serde_json::Error) -> bool {
+    error.is_data()
+        && error
+            .to_string()
+            .starts_with("unsupported nesting of RawValue")
+}
+
+/// Whether the text is well-formed JSON with an object that starts with the reserved field.
+pub fn has_reserved_field(json: &str) -> bool {
+    // Most texts need no parsing, because they contain neither the name nor an escape that could spell it.
+    (json.contains("$serde_json") || json.contains("\\u00"))
+        && serde_json::from_str::<&RawValue>(json)
+            .is_err_and(|error| is_reserved_field_error(&error))
+}
+
 /// A user's JSON value, which keeps its digits and the order of its fields. The default is an absent field, which differs from
 /// `null`; declare it with `#[serde(skip_serializing_if = "Json::is_absent")]`.
 #[derive(Debug, Clone, Default)]
@@ -117,6 +136,24 @@ mod tests {
         #[serde(skip_serializing_if = "Json::is_absent")]
         value: Json,
         rest: Thousandths,
+    }
+
+    #[test]
+    fn only_an_object_that_starts_with_the_reserved_field_has_it() {
+        for (json, expected) in [
+            (r#"{"$serde_json::private::RawValue": "1"}"#, true),
+            (
+                r#"[0, {"a": { "$serde_json::private::RawValue": 1}}]"#,
+                true,
+            ),
+            (r#"{"\u0024serde_json::private::RawValue": 1}"#, true),
+            (r#"{"a": 1, "$serde_json::private::RawValue": 1}"#, false),
+            (r#"{"$serde_json::private::RawValues": 1}"#, false),
+            (r#"["$serde_json::private::RawValue"]"#, false),
+            (r#"{"$serde_json::private::RawValue": "#, false),
+        ] {
+            assert_eq!(has_reserved_field(json), expected, "{json}");
+        }
     }
 
     #[test]

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::queue::{read_in_order, release_entry};
 use super::sharing::{SharedMirror, StateTransition};
 use super::stored::encode;
+use super::written::decode_with_metadata;
 use super::{SharedResults, Written, directory, key_in};
 
 /// The `kind` segment of the recipe's directory.
@@ -87,7 +88,7 @@ fn put(metadata: &Written, own_lease: bool, lease: u64) -> Put {
 
 fn read(prefix_length: usize, key: &Bytes, record: &Record) -> Option<GroupMember> {
     let id = key.get(prefix_length..)?;
-    let stored: MemberRecord = serde_json::from_slice(&record.value).ok()?;
+    let stored: MemberRecord = decode_with_metadata(&record.value)?;
     Some(GroupMember {
         id: String::from_utf8(id.to_vec()).ok()?,
         metadata: stored.metadata,
@@ -238,8 +239,8 @@ async fn find(
     let Some(record) = found.record.filter(is_meant) else {
         return Ok(None);
     };
-    let stored: Result<MemberRecord, _> = serde_json::from_slice(&record.value);
-    let own = stored.is_ok_and(|stored| stored.own_lease);
+    let stored: Option<MemberRecord> = decode_with_metadata(&record.value);
+    let own = stored.is_some_and(|stored| stored.own_lease);
     Ok(Some((record, own)))
 }
 

@@ -19,9 +19,9 @@ use std::collections::HashMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use caucus_http_types::Text;
 use caucus_http_types::batch::{BatchOperation, BatchPut};
 use caucus_http_types::kv::Record;
+use caucus_http_types::{RESERVED_FIELD_FAULT, Text, is_reserved_field_error};
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
@@ -68,7 +68,7 @@ pub(super) fn parse(number: u64, text: &str, shape: &KeyRules) -> Result<ImportL
     let item = match &shape.key_field {
         Some(field) => BatchPut {
             key: Some(own_key(&fields, field)?.into()),
-            value: Some(serde_json::from_str(text).map_err(|error| error.to_string())?),
+            value: Some(serde_json::from_str(text).map_err(|error| no_object(text, &error))?),
             ..BatchPut::default()
         },
         None => {
@@ -99,6 +99,9 @@ fn no_object(text: &str, error: &serde_json::Error) -> String {
     if error.is_syntax() && !text.starts_with('{') {
         return "each line must be a JSON object; comments and other text are not allowed"
             .to_owned();
+    }
+    if is_reserved_field_error(error) {
+        return RESERVED_FIELD_FAULT.to_owned();
     }
     match error.is_eof() {
         true => "the object does not end on this line: `jq -c . FILE` puts each object on one line"

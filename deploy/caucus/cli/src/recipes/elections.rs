@@ -8,7 +8,7 @@ use caucus_sdk::{Leadership, encoded};
 use super::held::{HeldResource, acquire, delay_for, finish, hint_at_list};
 use super::request::RecipeArgs;
 use crate::fatal::Fatal;
-use crate::json::value_of;
+use crate::json::checked_value_of;
 use crate::request::get;
 
 /// Options of `caucus elect`.
@@ -76,7 +76,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
         .ttl(Duration::from_secs(args.ttl))
         .delay(delay_for(&args.command))
         .monitored()
-        .value_as_written(value_of(&args.value));
+        .value_as_written(checked_value_of(&args.value).map_err(Fatal::setup)?);
     let (leadership, signals) = acquire(campaign.lead(), Leadership::resign).await?;
     let held = HeldResource {
         name: "ELECTION",

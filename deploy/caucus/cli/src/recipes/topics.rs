@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 
 use super::request::RecipeArgs;
 use crate::fatal::Fatal;
-use crate::json::value_of;
+use crate::json::{checked_value_of, value_of};
 use crate::request::{body, check_size, delete, get, post, put};
 use crate::stdout::has_reader;
 use crate::stream::Message;
@@ -274,7 +274,8 @@ async fn publish(args: PublishArgs, target: &RecipeArgs) -> Result<(), Fatal> {
             lines.map(str::to_owned).collect()
         }
     };
-    let values: Vec<_> = messages.iter().map(|text| value_of(text)).collect();
+    let values: Result<Vec<_>, _> = messages.iter().map(|text| checked_value_of(text)).collect();
+    let values = values.map_err(Fatal::setup)?;
     for batch in batches(&args.key, &values)? {
         let path = format!("{}/messages", at(&args.topic));
         target.change(post(path, body(&batch))).await?;

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use crate::body;
 use crate::problem::{Problem, invalid};
-use caucus_http_types::Text;
+use caucus_http_types::{RESERVED_FIELD_FAULT, Text, is_reserved_field_error};
 
 /// The limits of the names in one response header.
 const NAMES_MAX: usize = 32;
@@ -62,8 +62,13 @@ impl BodyShapes {
                 found: &mut found,
             };
             let mut parser = serde_json::Deserializer::from_slice(body::strip_bom(json));
-            // The handler or the contract reports malformed JSON.
-            let _ = scan.deserialize(&mut parser);
+            // The handler or the contract reports malformed JSON. The handler would skip an unknown field that ends the scan,
+            // and a later field may be a restriction.
+            if let Err(error) = scan.deserialize(&mut parser)
+                && is_reserved_field_error(&error)
+            {
+                return Err(invalid(RESERVED_FIELD_FAULT));
+            }
         }
         match found.restriction {
             None => Ok(found.names),
@@ -197,6 +202,13 @@ impl<'de> Visitor<'de> for FieldScan<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_reserved_field_hides_no_restriction() {
+        let body = br#"{"a": {"$serde_json::private::RawValue": 1}, "dry_run": true}"#;
+        let names = BodyShapes::without_fields().unknown_fields(body, true);
+        assert_eq!(names, Err(invalid(RESERVED_FIELD_FAULT)));
+    }
 
     #[test]
     fn the_names_are_bounded() {
