@@ -1,7 +1,7 @@
 //! Automatic compaction, and the samples of revisions that compaction by age needs.
 //!
 //! The *collector* runs on the node that leads the placement group. It removes history up to the retention limit or, without
-//! one, up to the floor, as far as the holds allow (protocols.md §20). Every node samples revisions in memory, and
+//! one, up to the floor, as far as the holds allow (placement/protocols/history-holds.md). Every node samples revisions in memory, and
 //! the leader also advances the catalog's retention clock, so that their age survives restarts.
 //!
 //! A recovery needs the history of all groups since the loss of a quorum. Compaction therefore pauses while a group is

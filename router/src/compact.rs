@@ -1,4 +1,4 @@
-//! Compaction: every group discards its history up to one revision, or only hides it below its floor (protocols.md §20).
+//! Compaction: every group discards its history up to one revision, or only hides it below its floor (placement/protocols/history-holds.md).
 //!
 //! Each group records both revisions in its log, so an interrupted compaction may cover only some groups. Only those groups
 //! reject historical reads, until a retry or the placement leader completes the compaction.

@@ -1,4 +1,4 @@
-//! Strictly serializable reads of one key (protocols.md §5).
+//! Strictly serializable reads of one key (shard/protocols/reads.md).
 //!
 //! ```text
 //!  in sequence   last granted revision R ─▶ read at or above R

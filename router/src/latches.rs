@@ -1,4 +1,4 @@
-//! Acquires, renews and releases latches at the leaders of their groups (protocols.md §22).
+//! Acquires, renews and releases latches at the leaders of their groups (router/protocols/latches.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Announces the history pins of this router's readers to all nodes (protocols.md §20).
+//! Announces the history pins of this router's readers to all nodes (placement/protocols/history-holds.md).
 //!
 //! One message covers all readers of the router and all replicas of a node, so a pin survives leader changes. A lost
 //! message only leaves a reader to fail as compacted.

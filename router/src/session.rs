@@ -43,11 +43,11 @@ impl SequenceAllocator {
         // An empty batch holds no number, so the watermark may pass its `first`.
         caucus_sync::invariant!(
             count == 0 || first >= self.finished_below(),
-            "a request in flight must not be reported as finished (protocols.md §3)"
+            "a request in flight must not be reported as finished (shard/protocols/request-ids.md)"
         );
         caucus_sync::invariant!(
             first + count <= self.next,
-            "only an allocated sequence number can finish (protocols.md §3)"
+            "only an allocated sequence number can finish (shard/protocols/request-ids.md)"
         );
         for sequence in first..first + count {
             let bit = sequence - self.base;

@@ -1,7 +1,7 @@
 //! Transaction planning: selects the participants and the coordinator.
 //!
 //! The home of a transaction is its smallest key or range start. The group that owns the home executes the
-//! transaction if it is the only participant, and coordinates it otherwise (protocols.md §3, §6).
+//! transaction if it is the only participant, and coordinates it otherwise (shard/protocols/request-ids.md, shard/protocols/transactions.md).
 
 mod forgotten;
 pub(crate) mod pieces;

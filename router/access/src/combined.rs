@@ -1,4 +1,4 @@
-//! Reads and writes that several requests share (protocols.md §22).
+//! Reads and writes that several requests share (router/protocols/latches.md).
 
 use caucus_api::shard::Txn;
 use caucus_api::txn::TxnBuilder;

@@ -1,4 +1,4 @@
-//! Finds the watches of a follower whose events would differ from those of its source (protocols.md §21).
+//! Finds the watches of a follower whose events would differ from those of its source (router/protocols/follower-mode.md).
 
 use std::collections::BTreeMap;
 

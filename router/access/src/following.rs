@@ -1,4 +1,4 @@
-//! Rejects the requests that a cluster cannot serve while it follows another store (protocols.md §21).
+//! Rejects the requests that a cluster cannot serve while it follows another store (router/protocols/follower-mode.md).
 //!
 //! Unlike an alarm, these checks also apply to the node's own work. They only give a prompt and clear error: the oracle
 //! and the groups enforce the same rules.

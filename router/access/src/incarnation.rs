@@ -1,4 +1,4 @@
-//! The identity under which a user owns leases, idempotency keys and restored znodes (`router/PROTOCOLS.md`).
+//! The identity under which a user owns leases, idempotency keys and restored znodes (`router/protocols/ownership.md`).
 
 use aws_lc_rs::digest::{Context, Digest, SHA256};
 use caucus_accounts::ClusterPrivilege;

@@ -1,4 +1,4 @@
-//! The attempts of a compare-and-swap, in arrival order across routers (protocols.md §22).
+//! The attempts of a compare-and-swap, in arrival order across routers (router/protocols/latches.md).
 //!
 //! ```text
 //!  let mut update = frontend.update_of(&key, deadline);

@@ -11,7 +11,7 @@
 //! A key is attached to another user's lease only if the owner may write that key, so the owner can still revoke the lease.
 //!
 //! The check reads the lease before the operation is sent. The operation is bound to the checked grant, because the ID
-//! may be granted again meanwhile (`router/PROTOCOLS.md`).
+//! may be granted again meanwhile (`router/protocols/ownership.md`).
 
 mod checked;
 

@@ -1,4 +1,4 @@
-//! What a primary provides to its standbys (protocols.md §21). A standby receives everything that a backup holds, so each
+//! What a primary provides to its standbys (router/protocols/follower-mode.md). A standby receives everything that a backup holds, so each
 //! request requires the `admin` privilege. Keys and changes also require read permission.
 
 mod accounts;

@@ -248,7 +248,7 @@ impl Router {
         sent.submitted(submitted)
     }
 
-    /// Lets the hop to the leader carry half of the oracle round, if the leader has invited that (protocols.md §2).
+    /// Lets the hop to the leader carry half of the oracle round, if the leader has invited that (shard/protocols/sequencer.md).
     fn attach_early_grant(&self, request: &mut Request, group: &GroupRoute) {
         let Some(mark) = group.take_read_mark() else {
             return;

@@ -1,4 +1,4 @@
-//! Advances the catalog's retention clock on the placement leader (protocols.md §20).
+//! Advances the catalog's retention clock on the placement leader (placement/protocols/history-holds.md).
 
 use std::time::Duration;
 

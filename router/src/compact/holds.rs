@@ -1,4 +1,4 @@
-//! Requests about history holds, which the catalog stores (protocols.md §20).
+//! Requests about history holds, which the catalog stores (placement/protocols/history-holds.md).
 
 use caucus_api::holds::{HistoryHolds, HoldCommand, HoldRequest, SkippedRevisions};
 use caucus_api::placement::operate::Operation;

@@ -28,7 +28,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// Returns the place of the event in the order that all watches share (protocols.md §7).
+    /// Returns the place of the event in the order that all watches share (shard/protocols/watches.md).
     pub(crate) fn place(&self) -> (u64, u32, &[u8]) {
         (self.revision, self.event_order, &self.key)
     }

@@ -77,7 +77,7 @@ impl GroupWatch {
     fn offer(&mut self, events: Vec<Arc<Event>>, through: u64) -> Offered {
         caucus_sync::invariant!(
             self.synced,
-            "a watch that is catching up must receive no live update (protocols.md §7)"
+            "a watch that is catching up must receive no live update (shard/protocols/watches.md)"
         );
         let through = through.max(self.spec.after);
         let update = WatchUpdate::Events { events, through };
@@ -425,7 +425,7 @@ impl GroupWatches {
                 events
                     .iter()
                     .all(|event| event.revision > group_watch.spec.after),
-                "a watch must not repeat events that it has caught up on (protocols.md §7)"
+                "a watch must not repeat events that it has caught up on (shard/protocols/watches.md)"
             );
             match group_watch.offer(events, through) {
                 Offered::Taken => {}

@@ -1,4 +1,4 @@
-//! Finds the revision at which a repeated revocation has deleted its keys (protocols.md §8).
+//! Finds the revision at which a repeated revocation has deleted its keys (shard/protocols/leases.md).
 //!
 //! No group records that revision, because a new leader or the expiry can complete a revocation.
 

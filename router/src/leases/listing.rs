@@ -1,4 +1,4 @@
-//! Listings of leases and of their keys. The groups' responses prove that no move has hidden an item (protocols.md §11).
+//! Listings of leases and of their keys. The groups' responses prove that no move has hidden an item (shard/protocols/moves.md).
 
 use std::collections::BTreeMap;
 

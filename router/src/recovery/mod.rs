@@ -1,4 +1,4 @@
-//! Recovery of groups that have lost their quorum for good (protocols.md §13).
+//! Recovery of groups that have lost their quorum for good (router/protocols/group-recovery.md).
 //!
 //! ```text
 //!   survey ─▶ plan ─▶ (confirmation) ─▶ fence ─▶ seal data groups ─▶ update the catalog ─▶ report ─▶ resume ─▶ reconcile

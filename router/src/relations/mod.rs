@@ -1,5 +1,5 @@
 //! Compares the state that the catalog and the groups both hold, or that two groups hold about each other, and repairs
-//! it after a group recovery (protocols.md §13).
+//! it after a group recovery (router/protocols/group-recovery.md).
 //!
 //! A check and a reconciliation are the same pass. The pass keeps no state, and each repair is safe in a serving cluster,
 //! so passes may overlap, fail and repeat.

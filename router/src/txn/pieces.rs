@@ -1,4 +1,4 @@
-//! Chunked deletion of ranges that are too large for one transaction (`router/PROTOCOLS.md`).
+//! Chunked deletion of ranges that are too large for one transaction (`router/protocols/large-deletions.md`).
 //!
 //! A transaction may touch only a bounded number of keys and bytes, because every replica holds it in memory at once. A
 //! task deletes a larger range in chunks, in key order, and outlives its request. The task lists only the keys that were

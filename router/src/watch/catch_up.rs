@@ -144,7 +144,7 @@ impl CatchUp {
             };
             caucus_sync::invariant!(
                 through > at,
-                "a watch must read the history only while it is behind the live watches (protocols.md §7)"
+                "a watch must read the history only while it is behind the live watches (shard/protocols/watches.md)"
             );
             let lane = HistoryLane::of_pages(self.spec.rules, through - at);
             let (events, position) = self.read(lane, at, through).await?;

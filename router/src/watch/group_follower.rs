@@ -355,7 +355,7 @@ impl GroupFollower {
     fn on_response(&mut self, turn: u64, mut response: FollowResponse, map: &ClusterMap) {
         caucus_sync::invariant!(
             turn > self.answered,
-            "the responses of a leader must be handled once and in order (protocols.md §7)"
+            "the responses of a leader must be handled once and in order (shard/protocols/watches.md)"
         );
         self.answered = turn;
         self.move_backoff.reset();
@@ -434,7 +434,7 @@ impl GroupFollower {
             if let Some(spec) = self.group_watches.spec(*group_watch) {
                 caucus_sync::invariant!(
                     !self.group_watches.is_synced(*group_watch),
-                    "a live watch must not also read the history (protocols.md §7)"
+                    "a live watch must not also read the history (shard/protocols/watches.md)"
                 );
                 spec.sender.signal(MergeSignal::Unsynced, from);
                 router.shared.metrics.watch_demoted.increment(1);

@@ -282,16 +282,16 @@ impl Merger {
         let through = through.max(self.frontier.min(uncovered));
         caucus_sync::invariant!(
             self.parts.is_empty() || through >= self.delivered,
-            "the position of a merged watch must never decrease (protocols.md §7)"
+            "the position of a merged watch must never decrease (shard/protocols/watches.md)"
         );
         caucus_sync::invariant!(
             self.positions.len() == self.parts.len(),
-            "a merged watch must wait for each of its groups (protocols.md §7)"
+            "a merged watch must wait for each of its groups (shard/protocols/watches.md)"
         );
         let events = self.pending.up_to(through);
         caucus_sync::invariant!(
             events.is_sorted_by_key(|event| event.revision),
-            "a watch must deliver events in revision order (protocols.md §7)"
+            "a watch must deliver events in revision order (shard/protocols/watches.md)"
         );
         planted::check_invariant!(
             planted::any()
@@ -299,7 +299,7 @@ impl Merger {
                     .parts
                     .keys()
                     .all(|group| self.position(*group) >= last.revision)),
-            "an event must wait until all groups have reached it (protocols.md §7)"
+            "an event must wait until all groups have reached it (shard/protocols/watches.md)"
         );
         let progress = match self.reports_read_ahead {
             true => through,

@@ -1,6 +1,6 @@
 //! Serves one connection: reads requests, and writes responses and events in order.
 //!
-//! One task polls the input, the running batch and the output, and never waits for only one of them (router/PROTOCOLS.md).
+//! One task polls the input, the running batch and the output, and never waits for only one of them (router/protocols/zookeeper-connections.md).
 
 use std::collections::VecDeque;
 use std::pin::pin;

@@ -5,7 +5,7 @@
 //!                 └─ evicted when a new connection needs its room
 //! ```
 //!
-//! The rules are in router/PROTOCOLS.md, under "Client connections".
+//! The rules are in router/protocols/client-connections.md.
 
 mod ledger;
 mod slot;

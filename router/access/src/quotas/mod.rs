@@ -1,4 +1,4 @@
-//! Quotas on the keys and bytes under a prefix (router/PROTOCOLS.md, "Quotas").
+//! Quotas on the keys and bytes under a prefix (router/protocols/quotas.md).
 
 mod growth;
 mod meter;

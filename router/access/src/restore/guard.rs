@@ -1,4 +1,4 @@
-//! The conditional writes of a restore, and their results (`deploy/caucus/PROTOCOLS.md`).
+//! The conditional writes of a restore, and their results (`deploy/caucus/protocols/backup-chains.md`).
 
 use caucus_api::backup::{ANY_REVISION, Kind};
 use caucus_api::range::RESPONSES;

@@ -1,4 +1,4 @@
-//! The cluster's record of restores and imports, and the generation of its history (protocols.md §17).
+//! The cluster's record of restores and imports, and the generation of its history (deploy/caucus/protocols/backup-chains.md).
 
 use caucus_accounts::{Access, Change, ChangeOptions, ClusterPrivilege, RestoreRunStep, Restores};
 use caucus_activity::events::{ClusterEvent, ClusterEventKind};

@@ -1,4 +1,4 @@
-//! Serves etcd's API while the cluster follows an etcd (protocols.md §21).
+//! Serves etcd's API while the cluster follows an etcd (router/protocols/follower-mode.md).
 //!
 //! ```text
 //!  write, lease call ─▶ authorize ─▶ etcd ─┬▶ its response, under this cluster's IDs

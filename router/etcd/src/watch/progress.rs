@@ -1,4 +1,4 @@
-//! Orders a stream's events and progress notifications, so that no watch goes backwards (protocols.md §7).
+//! Orders a stream's events and progress notifications, so that no watch goes backwards (shard/protocols/watches.md).
 //!
 //! The response to a progress request covers every watch of the stream. Its revision must therefore be one that all
 //! watches have reached, and that none has passed in what the client has received. A request starts a *round* with a

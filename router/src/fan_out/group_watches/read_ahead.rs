@@ -1,4 +1,4 @@
-//! Advances watches beyond the position of a group that undecided transactions hold back (protocols.md §7).
+//! Advances watches beyond the position of a group that undecided transactions hold back (shard/protocols/watches.md).
 //!
 //! A synced watch takes its events from pages of the held changes, up to the first revision at which a prepared
 //! transaction may write one of its keys. Its `spec.after` records that progress, and filters the events when the feed
