@@ -91,7 +91,7 @@ impl Ingester {
     pub(crate) async fn clear(&mut self, revision: u64) -> FollowResult {
         caucus_sync::invariant!(
             revision >= self.frontier,
-            "a copy must not be older than the frontier (protocols.md §21)"
+            "a copy must not be older than the frontier (router/protocols/follower-mode.md)"
         );
         // A recovery can leave the frontier below a group. No group may delete its keys for a copy that another refuses.
         let groups: Vec<_> = self.groups().map(|group| self.resolved(group)).collect();
@@ -152,11 +152,11 @@ impl Ingester {
         let first = batch.changes.first().map_or(through, |it| it.revision);
         caucus_sync::invariant!(
             first > self.frontier,
-            "a change at or below the frontier must not be staged (protocols.md §21)"
+            "a change at or below the frontier must not be staged (router/protocols/follower-mode.md)"
         );
         caucus_sync::invariant!(
             batch.changes.last().is_none_or(|it| it.revision <= through),
-            "the frontier that commits a batch must cover its changes (protocols.md §21)"
+            "the frontier that commits a batch must cover its changes (router/protocols/follower-mode.md)"
         );
         let stage = |changes| IngestStep::Stage(StagedChanges { through, changes });
         let steps = self.distribute(batch.changes, |change| &change.key, stage);

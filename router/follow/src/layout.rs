@@ -60,10 +60,10 @@ impl PrimaryLayout {
             tracing::warn!(%prefix, "failed to adopt a routing rule of the former primary; `caucus route set` shows the cause");
         }
         // The rules determine which prefixes are directories.
-        let (Some(wanted), Some(own)) = (&self.splits, SavedSplits::of(&map)) else {
+        let Some(wanted) = &self.splits else {
             return Ok(());
         };
-        for request in split_requests(wanted, &own) {
+        for request in split_requests(wanted, &SavedSplits::of(&map)) {
             let prefix = request.prefix.escape_ascii().to_string();
             let result = send(follower, Operation::SetSplit(request)).await?;
             if !result.refusal.is_empty() {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The catalog stores the [`FollowState`]. Any node changes it for an operator, and the *driver* on the placement leader
-//! does the work of the current [`Phase`]. The rules are in protocols.md §21.
+//! does the work of the current [`Phase`]. The rules are in router/protocols/follower-mode.md.
 
 mod accounts;
 mod control;

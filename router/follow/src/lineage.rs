@@ -1,4 +1,4 @@
-//! The lineage of a cluster's data, and the decisions that compare two lineages (protocols.md §21; model AE). Pure.
+//! The lineage of a cluster's data, and the decisions that compare two lineages (router/protocols/follower-mode.md; model `timelines`). Pure.
 
 mod rivals;
 mod succession;
@@ -86,7 +86,7 @@ impl SourceStanding {
     }
 }
 
-/// A cluster's [`Ticket::follower`](crate::Ticket::follower), and its current generation (protocols.md §17).
+/// A cluster's [`Ticket::follower`](crate::Ticket::follower), and its current generation (deploy/caucus/protocols/backup-chains.md).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OwnHistory {
     pub(crate) cluster: u64,

@@ -172,7 +172,7 @@ pub struct FollowState {
     /// this field nor the later ones.
     #[prost(message, optional, tag = "21")]
     pub lineage: Option<DataLineage>,
-    /// This cluster's generation (protocols.md §17) when it stored that lineage. Another generation is a further fork.
+    /// This cluster's generation (deploy/caucus/protocols/backup-chains.md) when it stored that lineage. Another generation is a further fork.
     #[prost(uint64, tag = "22")]
     pub lineage_generation: u64,
     /// The stored result of [`divergence`](Self::divergence).

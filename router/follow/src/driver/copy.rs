@@ -34,7 +34,7 @@ impl Work<'_> {
         let mut groups = self.driver.groups.lock().await;
         caucus_sync::invariant!(
             groups.has_begun && !groups.has_cleared,
-            "each copy requires a driver of its own (protocols.md §21)"
+            "each copy requires a driver of its own (router/protocols/follower-mode.md)"
         );
         (groups.has_cleared, groups.leases) = (true, LeaseCopy::default());
         groups.ingester.clear(head.revision).await?;

@@ -133,7 +133,7 @@ impl Work<'_> {
     pub(super) async fn abort(self) -> FollowResult {
         caucus_sync::invariant!(
             self.task.phase() == Phase::Aborting,
-            "a fence must be lifted only after the abort is recorded (protocols.md §21)"
+            "a fence must be lifted only after the abort is recorded (router/protocols/follower-mode.md)"
         );
         // A recovery may have lost the catalog's record of the fence.
         if !self.task.precedes_fence || self.has_recovered() {
@@ -245,7 +245,7 @@ impl Work<'_> {
     async fn hand_over(self) -> FollowResult {
         caucus_sync::invariant!(
             self.task.phase() == Phase::Primary,
-            "a promotion must be reported to the source only after its commit point (protocols.md §21)"
+            "a promotion must be reported to the source only after its commit point (router/protocols/follower-mode.md)"
         );
         if self.task.source.is_none() {
             return Ok(());
@@ -294,7 +294,7 @@ impl Work<'_> {
 fn take_over(state: &mut FollowState) {
     caucus_sync::invariant!(
         matches!(state.phase(), Phase::Promoting | Phase::Forcing),
-        "an aborted promotion must not take over (protocols.md §21)"
+        "an aborted promotion must not take over (router/protocols/follower-mode.md)"
     );
     state.enter(Phase::Opening);
     state.promotions = state.promotions.saturating_add(1);

@@ -172,7 +172,7 @@ impl Work<'_> {
         let mut groups = self.driver.groups.lock().await;
         caucus_sync::invariant!(
             groups.has_begun,
-            "a driver must fence its predecessors before it stages a batch (protocols.md §21)"
+            "a driver must fence its predecessors before it stages a batch (router/protocols/follower-mode.md)"
         );
         let frontier = groups.ingester.frontier();
         admit_changes(&mut batch.changes, frontier, batch.through)?;

@@ -3,7 +3,7 @@
 //! An attempt is a key in the lock's directory, attached to a lease, whose value describes the request. The [queue]
 //! determines the holders. The key's create revision is the *fencing token*, which increases with every holder of a
 //! lock. Only a resource that checks the token is safe from a holder that has not noticed losing the lock
-//! (guarantees.md §10).
+//! (docs/use/guarantees.md, invariant 10).
 //!
 //! Unless the caller supplies a lease, the attempt grants one in the same group. Acquiring a free lock is therefore one
 //! log entry in one group, and releasing it is another.

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Locks and elections are queues. No entry overtakes another, so a holder remains a holder as long as its entry
-//! exists, and the holders' create revisions always increase (guarantees.md §10).
+//! exists, and the holders' create revisions always increase (docs/use/guarantees.md, invariant 10).
 //!
 //! Each router follows a queue with one watch, shared by all its waiters, and a release wakes only the new holders. A
 //! wakeup is valid as of some revision, so the waiter must verify that its entry still exists. The requests of a

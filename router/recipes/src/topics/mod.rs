@@ -14,7 +14,7 @@
 //! conflict. It is stored as one key regardless of its number of messages, which makes batches fast.
 //!
 //! Messages are live keys, so compaction of the store does not affect them. Publishers enforce the retention policy,
-//! removing a bounded amount at a time, and a periodic sweep applies the age limits of idle topics. `router/PROTOCOLS.md` has
+//! removing a bounded amount at a time, and a periodic sweep applies the age limits of idle topics. `router/protocols/topics.md` has
 //! the rules for generations and deletion.
 
 mod batch;

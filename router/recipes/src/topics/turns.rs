@@ -1,4 +1,4 @@
-//! A router's updates of one consumer share a turn: one latch entry, one read under it, and one write (protocols.md §22).
+//! A router's updates of one consumer share a turn: one latch entry, one read under it, and one write (router/protocols/latches.md).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, MutexGuard};

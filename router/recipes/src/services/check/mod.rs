@@ -1,4 +1,4 @@
-//! Active health checks. Only evidence about an instance changes its health (protocols.md §23).
+//! Active health checks. Only evidence about an instance changes its health (router/protocols/health-checks.md).
 //!
 //! ```text
 //!  owner: the leader of the service's group                            any router
