@@ -1,4 +1,4 @@
-//! Finds the znodes of other clients that a restored child count omits (`deploy/caucus/PROTOCOLS.md`).
+//! Finds the znodes of other clients that a restored child count omits (`deploy/caucus/protocols/backup-chains.md`).
 
 use caucus_api::znode;
 use caucus_http_types::kv::{Page, Record};

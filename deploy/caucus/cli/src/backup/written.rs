@@ -1,4 +1,4 @@
-//! The keys that a restore has written, and their removal after a failure (`deploy/caucus/PROTOCOLS.md`).
+//! The keys that a restore has written, and their removal after a failure (`deploy/caucus/protocols/backup-chains.md`).
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, RandomState};

@@ -1,6 +1,6 @@
 //! Forwards signals to a command, and ends its processes before another client can hold the lock.
 //!
-//! The rules are in `deploy/caucus/PROTOCOLS.md`.
+//! The rules are in `deploy/caucus/protocols/commands-under-a-lock.md`.
 
 use std::process::Command;
 use std::time::Duration;
