@@ -1,4 +1,4 @@
-//! An oracle round whose two halves run on different nodes, without a message of its own (protocols.md §2).
+//! An oracle round whose two halves run on different nodes, without a message of its own (shard/protocols/sequencer.md).
 //!
 //! ```text
 //!   follower: its vote ───────────── with a write ─▶ oracle: confirms with that vote, and grants

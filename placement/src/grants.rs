@@ -106,7 +106,7 @@ impl Grants {
         let ceiling = applied.ceiling.0.max(EMPTY);
         caucus_sync::invariant!(
             planted::any() || previous.is_none_or(|previous| previous.last <= ceiling),
-            "a term must start at or above all earlier grants (protocols.md §1)"
+            "a term must start at or above all earlier grants (placement/protocols/revisions.md)"
         );
         self.memory = Some(Memory {
             term,
@@ -129,7 +129,7 @@ impl Grants {
         memory.last += u64::from(count);
         caucus_sync::invariant!(
             memory.last <= memory.limit,
-            "grants must stay within the ceiling (protocols.md §1)"
+            "grants must stay within the ceiling (placement/protocols/revisions.md)"
         );
         Some(Block { first, count })
     }

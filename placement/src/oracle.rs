@@ -107,7 +107,7 @@ impl OracleShared {
         (after < through).then_some(SkippedRevisions { after, through })
     }
 
-    /// Logs the skip of a new term, so that retention by count never sees the ceiling without it (protocols.md §20).
+    /// Logs the skip of a new term, so that retention by count never sees the ceiling without it (placement/protocols/history-holds.md).
     async fn announce_skip(&self, group: &Group, term: u64) -> Result<(), OracleError> {
         let Some(skipped) = self.skipped_by(term) else {
             return Ok(());

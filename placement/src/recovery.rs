@@ -1,4 +1,4 @@
-//! The placement replica's part of a group recovery (protocols.md §13).
+//! The placement replica's part of a group recovery (router/protocols/group-recovery.md).
 
 use bytes::Bytes;
 use caucus_api::recovery::{CatalogRecovery, ForcedReplica};

@@ -21,7 +21,7 @@ pub struct AppliedCeiling {
     pub ceiling: Revision,
 }
 
-/// The revisions that a followed store has assigned (protocols.md §21).
+/// The revisions that a followed store has assigned (router/protocols/follower-mode.md).
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Frontier {
     /// The last of them; 0 if the cluster has never followed a store.

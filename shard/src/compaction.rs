@@ -6,7 +6,7 @@
 //! because a watch may start there. [Pins](crate::pins) delay the removal.
 //!
 //! The log also records the *history floor*, which is never lower. Only backups and undo read between the two
-//! (protocols.md §20).
+//! (placement/protocols/history-holds.md).
 
 use std::sync::Arc;
 use std::time::Duration;

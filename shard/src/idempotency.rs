@@ -1,4 +1,4 @@
-//! The leader's duties for idempotency records: their admission, and their expiry in an idle group (protocols.md §3).
+//! The leader's duties for idempotency records: their admission, and their expiry in an idle group (shard/protocols/request-ids.md).
 
 use std::sync::Arc;
 use std::time::Duration;

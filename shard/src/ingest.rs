@@ -1,4 +1,4 @@
-//! The leader's side of following another store: proposes the steps of the driver (protocols.md §21).
+//! The leader's side of following another store: proposes the steps of the driver (router/protocols/follower-mode.md).
 
 use std::sync::Arc;
 

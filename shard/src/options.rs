@@ -35,7 +35,7 @@ pub struct Options {
     pub oracle_timeout: Duration,
     /// The latency from which a grant counts as slow. Early grants start after a series of slow grants.
     pub slow_grant: Duration,
-    /// The time for which the waiters of one lock holder may reserve their keys (protocols.md §6).
+    /// The time for which the waiters of one lock holder may reserve their keys (shard/protocols/transactions.md).
     pub reservation_timeout: Duration,
     /// The minimum retention of idempotency keys (`Idempotency-Key`).
     pub idempotency_window: Duration,

@@ -1,4 +1,4 @@
-//! The history pins of a node, which delay the removal of compacted history (protocols.md §20).
+//! The history pins of a node, which delay the removal of compacted history (placement/protocols/history-holds.md).
 //!
 //! A pin is local and lives in memory. It changes neither a log entry's effect nor the floor. No reader relies on it for
 //! correctness: each one checks the replica's compaction marker. A physical compaction breaks pins through each

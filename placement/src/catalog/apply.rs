@@ -64,19 +64,19 @@ impl Catalog {
         changed.ceiling |= self.ceiling > ceiling_before;
         caucus_sync::invariant!(
             self.ceiling >= ceiling_before,
-            "the ceiling must never decrease (protocols.md §1)"
+            "the ceiling must never decrease (placement/protocols/revisions.md)"
         );
         caucus_sync::invariant!(
             self.epoch >= epoch_before,
-            "the epoch of the cluster map must never decrease (protocols.md §4)"
+            "the epoch of the cluster map must never decrease (placement/protocols/routing.md)"
         );
         caucus_sync::invariant!(
             !keeps_frontier || self.ceiling == ceiling_before,
-            "only a driver or a recovery may raise the frontier (protocols.md §21)"
+            "only a driver or a recovery may raise the frontier (router/protocols/follower-mode.md)"
         );
         caucus_planted::check_invariant!(
             self.check().is_ok(),
-            "the catalog must stay consistent (protocols.md §10, §11): {:?}",
+            "the catalog must stay consistent (placement/protocols/membership.md, shard/protocols/moves.md): {:?}",
             self.check()
         );
         CatalogOutcome { answer, changed }

@@ -1,4 +1,4 @@
-//! The catalog of a cluster that follows another store (protocols.md §21). The oracle then grants no revisions, and its
+//! The catalog of a cluster that follows another store (router/protocols/follower-mode.md). The oracle then grants no revisions, and its
 //! ceiling is the *frontier*: the source's revision up to which all groups have the changes.
 
 use caucus_accounts::{AccountChanges, AccountRules, FollowCommand, FollowEnvelope, Following};

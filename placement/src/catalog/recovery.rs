@@ -1,4 +1,4 @@
-//! The catalog's part of a group recovery (protocols.md §13): it marks the lost nodes, and reduces each recovered group
+//! The catalog's part of a group recovery (router/protocols/group-recovery.md): it marks the lost nodes, and reduces each recovered group
 //! to its survivor. The ordinary repair then adds replicas.
 //!
 //! A recovered placement group may lack decisions that other nodes have already acted on. Its catalog therefore adopts

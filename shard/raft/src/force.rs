@@ -1,4 +1,4 @@
-//! Forced continuation of a group that has lost its quorum for good (protocols.md §13).
+//! Forced continuation of a group that has lost its quorum for good (router/protocols/group-recovery.md).
 //!
 //! The surviving replica receives an append from a leader that does not exist, in a term above all earlier ones. The
 //! append takes the ordinary path to the disk, so a crash leaves a prefix of it. The caller must first ensure that the

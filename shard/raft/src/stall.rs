@@ -1,4 +1,4 @@
-//! Disk-stall detection, and other stalls (protocols.md §18).
+//! Disk-stall detection, and other stalls (shard/protocols/partial-failures.md).
 //!
 //! A *stall* is the time for which a replica has been waiting for something that a leader needs. Each replica samples its
 //! longest stall with every heartbeat, and a follower reports the longest of its recent samples to the leader.

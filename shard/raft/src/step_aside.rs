@@ -1,4 +1,4 @@
-//! The rule by which a leader that cannot work steps aside (protocols.md §18).
+//! The rule by which a leader that cannot work steps aside (shard/protocols/partial-failures.md).
 //!
 //! The leader steps aside if its current [stall](crate::stall) has reached the limit, and a quorum of the other voters reports
 //! much shorter ones. A cluster that is slow everywhere therefore keeps its leaders.

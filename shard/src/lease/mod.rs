@@ -6,11 +6,11 @@
 //!         └─▶ expired ─▶ remove the keys, then the lease
 //! ```
 //!
-//! Invariant (guarantees.md §9): a lease lives for at least its TTL after the last acknowledged keepalive. The TTL is
+//! Invariant 9 of docs/use/guarantees.md: a lease lives for at least its TTL after the last acknowledged keepalive. The TTL is
 //! measured on this process's monotonic clock, from the keepalive's *arrival*. A new leader gives every lease its full
 //! TTL, or the remaining TTL of its last checkpoint, so a keepalive after a checkpoint must be logged before it is
 //! acknowledged. At most one checkpoint, renewal or revocation per lease is in flight, and each is proposed in the term
-//! whose clock triggered it (protocols.md §8). An old leader therefore cannot expire a lease that a new leader has
+//! whose clock triggered it (shard/protocols/leases.md). An old leader therefore cannot expire a lease that a new leader has
 //! renewed.
 //!
 //! Expiry requires a leader and a quorum. A leader that cannot receive or confirm keepalives suspends its

@@ -1,4 +1,4 @@
-//! Revocations, and the deduplication of their retries (protocols.md §8).
+//! Revocations, and the deduplication of their retries (shard/protocols/leases.md).
 //!
 //! The first log entry of a revocation, DROP or BEGIN, carries its request ID. The outcome moves with the lease's home
 //! vnode, so any later leader of that vnode recognizes a retry. A request that finds the lease ending records no ID: it

@@ -152,7 +152,7 @@ impl<'a> Sender<'a> {
             Ok(Ok(())) => {
                 caucus_sync::invariant!(
                     self.part > 0 && self.sent.is_empty(),
-                    "a Flip requires that the target group has acknowledged every part (protocols.md §11)"
+                    "a Flip requires that the target group has acknowledged every part (shard/protocols/moves.md)"
                 );
                 planted::at(planted::MOVE_FLIPPING);
                 let flip = self.mover.placement.step_move(self.number, Step::Flip);
@@ -512,7 +512,7 @@ impl<'a> Sender<'a> {
         };
         caucus_sync::invariant!(
             !content.complete || self.pace.is_none(),
-            "only the frozen pass may complete a copy (protocols.md §11)"
+            "only the frozen pass may complete a copy (shard/protocols/moves.md)"
         );
         self.part += 1;
         let bytes = unpacked_bytes(&content) as u64;

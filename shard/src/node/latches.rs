@@ -1,4 +1,4 @@
-//! Serves the latch calls of routers (protocols.md §22).
+//! Serves the latch calls of routers (router/protocols/latches.md).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Reads the state that a group shares with the catalog and with other groups (protocols.md §13).
+//! Reads the state that a group shares with the catalog and with other groups (router/protocols/group-recovery.md).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The wait of one read for prepared transactions, which later ones cannot prolong (protocols.md §5).
+//! The wait of one read for prepared transactions, which later ones cannot prolong (shard/protocols/reads.md).
 //!
 //! ```text
 //!  at a revision   wait for the current locks ─▶ read

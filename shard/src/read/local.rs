@@ -1,4 +1,4 @@
-//! Reads of the latest state on any replica (protocols.md §5).
+//! Reads of the latest state on any replica (shard/protocols/reads.md).
 //!
 //! ```text
 //!  follower   gather reads ─▶ ReadIndex (their keys, its vote) ─▶ wait until the index is applied ─▶ serve all

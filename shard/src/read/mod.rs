@@ -1,6 +1,6 @@
 //! Linearizable reads of one group, with one leadership confirmation for all waiting reads.
 //!
-//! For each read (protocols.md §5), the confirmation starts after the read arrived, every write to its keys that was in
+//! For each read (shard/protocols/reads.md), the confirmation starts after the read arrived, every write to its keys that was in
 //! flight on arrival is resolved, and then the current state is read. A leader that cannot learn the outcome of such a
 //! write returns `NotLeader`, never data.
 //!
@@ -423,7 +423,7 @@ impl Reads {
         })
     }
 
-    /// A recovered participant may have lost a Commit that it had acknowledged (protocols.md §13).
+    /// A recovered participant may have lost a Commit that it had acknowledged (router/protocols/group-recovery.md).
     fn forgotten_commit(&self, attempt: u64) -> Option<TxnStatus> {
         let hides_bug = planted::is(planted::DECISION_FORGOTTEN_EARLY)
             || planted::is(planted::DECISION_DROPPED_IN_RECOVERY);

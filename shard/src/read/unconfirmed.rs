@@ -5,7 +5,7 @@
 //! proves this, and no later leader can invalidate them:
 //!
 //! - The log: revisions increase along the log, and only the commit of a prepared transaction can be lower. This is the
-//!   resolved revision (protocols.md §7).
+//!   resolved revision (shard/protocols/watches.md).
 //! - The leader has resolved the revision (`watch::resolve_up_to`) and named a log entry, and this replica has applied
 //!   that entry. The leader accounted for all revisions requested earlier. Any later write, also under the next leader,
 //!   is granted a higher revision.

@@ -1,4 +1,4 @@
-//! The gate that keeps new lock holders and new leases off the keys of a move that cannot freeze otherwise (protocols.md §11).
+//! The gate that keeps new lock holders and new leases off the keys of a move that cannot freeze otherwise (shard/protocols/moves.md).
 //!
 //! The gate exists only in the leader's memory, and affects only liveness. Reads, keepalives and other writes pass it.
 

@@ -1,7 +1,7 @@
 //! Tracks the keys with in-flight writes on the leader, so that a read waits only for writes to its own keys.
 //!
 //! A read must see every operation on its keys whose revision was requested, granted or proposed when the read arrived
-//! (protocols.md §5). With two routers, `at_least` alone would allow a real ordering cycle. Only a few *tickets* are
+//! (shard/protocols/reads.md). With two routers, `at_least` alone would allow a real ordering cycle. Only a few *tickets* are
 //! open at a time (one oracle request and the in-flight entries), so a read checks each of them.
 
 use std::sync::{Arc, MutexGuard};

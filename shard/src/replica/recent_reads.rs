@@ -2,7 +2,7 @@
 //!
 //! A read waits for the writes to its keys that are in flight, and a write normally is in flight before its grant. An
 //! early grant reverses that order. It is therefore valid only if no read of the write's keys has arrived since a *read
-//! mark* that precedes the grant (protocols.md §2). Keys share buckets, so a collision only costs an oracle request.
+//! mark* that precedes the grant (shard/protocols/sequencer.md). Keys share buckets, so a collision only costs an oracle request.
 
 use caucus_api::shard::ReadMark;
 use caucus_planted as planted;

@@ -1,4 +1,4 @@
-//! Early grants: the message that brings a write to its leader also carries half of the oracle round (protocols.md §2).
+//! Early grants: the message that brings a write to its leader also carries half of the oracle round (shard/protocols/sequencer.md).
 //!
 //! ```text
 //!  put           reply (read mark) ─▶ next write (mark, the router's half) ─▶ the leader's half ─▶ propose

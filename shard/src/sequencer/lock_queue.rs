@@ -1,4 +1,4 @@
-//! The lock queue: the writes of one group that wait for cross-group transactions (protocols.md §6).
+//! The lock queue: the writes of one group that wait for cross-group transactions (shard/protocols/transactions.md).
 //!
 //! A waiting write has no revision and no log entry. When a lock is released, the queue passes on all writes that take no
 //! lock, and the first Prepare on each key. The queue's view of the locks may lag behind the log, which is authoritative.

@@ -6,11 +6,11 @@
 //!             └──────── overtaken: a new revision ◀──────────────────────────────┘
 //! ```
 //!
-//! Rules (protocols.md §2): a batch is closed before its oracle request is sent, and a grant serves only that batch, in
+//! Rules (shard/protocols/sequencer.md): a batch is closed before its oracle request is sent, and a grant serves only that batch, in
 //! the term of the request. Everything that carries a revision is proposed by this task, in one order. The next batch
 //! accumulates while a request or an entry is in flight; there is no other batching.
 //!
-//! A batch of transaction steps that need no revision skips the oracle (protocols.md §6), and so does a single write
+//! A batch of transaction steps that need no revision skips the oracle (shard/protocols/transactions.md), and so does a single write
 //! with a valid early grant (`early_grant`). While the oracle is slow, such steps also leave a mixed batch and precede it.
 //!
 //! A write that was not proposed fails definitely. A write that was proposed without a result has an unknown outcome,
@@ -265,7 +265,7 @@ impl Sequencer {
         let count: u64 = jobs.iter().map(|job| u64::from(job.revisions)).sum();
         caucus_sync::invariant!(
             caucus_planted::any() || granted.0 + (count - 1) == self.last_revision,
-            "a batch must use exactly the revisions that were granted for it (protocols.md §2)"
+            "a batch must use exactly the revisions that were granted for it (shard/protocols/sequencer.md)"
         );
         if caucus_planted::is(caucus_planted::OVERTAKEN_IS_APPLIED) {
             jobs = Box::pin(self.let_commits_overtake(term, jobs)).await;
@@ -288,7 +288,7 @@ impl Sequencer {
     async fn propose_unnumbered(&mut self, term: u64, mut jobs: Vec<WriteJob>, slot: Option<Slot>) {
         caucus_sync::invariant!(
             !jobs.iter().any(WriteJob::needs_revision),
-            "only transaction steps may be proposed without a revision (protocols.md §6)"
+            "only transaction steps may be proposed without a revision (shard/protocols/transactions.md)"
         );
         let now = Instant::now();
         jobs.iter_mut().for_each(|job| job.caller.ordered(now));
@@ -337,7 +337,7 @@ impl Sequencer {
                 || jobs
                     .iter()
                     .all(|job| job.term.is_none_or(|own| own == term)),
-            "a step must be proposed only in its own term (protocols.md §6, §8)"
+            "a step must be proposed only in its own term (shard/protocols/transactions.md, shard/protocols/leases.md)"
         );
         let batch = self.batch_of(term, &jobs, first_revision);
         let command = if self.replica.published.view().separates_values {

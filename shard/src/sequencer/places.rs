@@ -1,4 +1,4 @@
-//! Assigns the places in a lock queue (protocols.md §6; model Z2).
+//! Assigns the places in a lock queue (shard/protocols/transactions.md; model `lock_places`).
 //!
 //! A write joins the end of the queue, with two exceptions. A retry returns to the place of its request, and a step that
 //! ends a lease goes to the front.

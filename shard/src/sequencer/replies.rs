@@ -49,7 +49,7 @@ pub(super) fn finish(
             Some(applied) => {
                 caucus_sync::invariant!(
                     applied.verdicts.len() == jobs.len(),
-                    "each write of a batch must get exactly one verdict (protocols.md §2)"
+                    "each write of a batch must get exactly one verdict (shard/protocols/sequencer.md)"
                 );
                 ticket.settle();
                 return answer(charged(jobs, &applied), applied, txns, meters);

@@ -1,4 +1,4 @@
-//! The keys that waiting writes have reserved (protocols.md §6).
+//! The keys that waiting writes have reserved (shard/protocols/transactions.md).
 //!
 //! Without a reservation, overlapping transactions could keep a key locked forever. A Prepare that conflicts with a
 //! reservation inherits the waiter's obstacle. Every wait therefore still has a lock holder or a log entry as its target,

@@ -122,7 +122,7 @@ impl TxnCoordinator {
         // Unit tests use an oracle that can grant stale revisions.
         caucus_sync::invariant!(
             cfg!(test) || planted::any() || revision > attempt,
-            "a commit revision must be granted after the attempt id (protocols.md §6)"
+            "a commit revision must be granted after the attempt id (shard/protocols/transactions.md)"
         );
         // The commits continue after the client's deadline.
         let (this, id, taken) = (self.clone(), request.write.id, path.clone());
@@ -207,7 +207,7 @@ impl TxnCoordinator {
     ) -> Vec<Option<Vec<Answer>>> {
         caucus_sync::invariant!(
             revision > 0,
-            "only a decided attempt may be committed (protocols.md §6)"
+            "only a decided attempt may be committed (shard/protocols/transactions.md)"
         );
         let deadline = Instant::now() + END_WAIT;
         let encoded = encode_commit(

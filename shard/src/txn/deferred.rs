@@ -1,5 +1,5 @@
 //! Deferred reads. A *reader* is a group that only contributes small range reads to the response.
-//! It takes no lock and logs nothing (protocols.md §6).
+//! It takes no lock and logs nothing (shard/protocols/transactions.md).
 //!
 //! ```text
 //!  probe the readers ─▶ two-phase commit of the other groups at revision R ─▶ read the readers at R ─▶ respond

@@ -1,4 +1,4 @@
-//! Lets the retry of a cross-group transaction wait for the driver that is still running for its request (protocols.md §6).
+//! Lets the retry of a cross-group transaction wait for the driver that is still running for its request (shard/protocols/transactions.md).
 //!
 //! A router repeats a slow request. A second driver would conflict with the first one in every participant, and would then
 //! prepare the whole transaction again, only to find it committed.

@@ -11,7 +11,7 @@
 //! `deferred` serves the groups that only contribute small reads, and need no Prepare.
 //!
 //! In-memory state is only a cache: [`recover`](TxnCoordinator::recover) finds transactions in the state that no driver
-//! on this leader owns, and resolves them (protocols.md §6). A commit is reported to the client only after it is
+//! on this leader owns, and resolves them (shard/protocols/transactions.md). A commit is reported to the client only after it is
 //! applied in the coordinator's log.
 
 mod attempt;

@@ -2,7 +2,7 @@
 //! groups, without any log entry.
 //!
 //! They read at the revision in the caller's `at_least`, which was granted before the request was sent. The snapshot
-//! therefore includes every write that was acknowledged to any client (protocols.md §5 and §6).
+//! therefore includes every write that was acknowledged to any client (shard/protocols/reads.md and shard/protocols/transactions.md).
 
 use bytes::Bytes;
 use caucus_api::shard::{TxnDone, Unit, Write};

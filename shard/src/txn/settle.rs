@@ -8,7 +8,7 @@
 //!
 //! Until it is decided, an attempt is not in this group's state, and only its driver knows of it. An attempt with
 //! neither a record nor a driver on this leader is presumed aborted, so a driver releases an attempt only when its
-//! entry is settled or lost. A lost entry suspends that presumption for the rest of its term (protocols.md §6).
+//! entry is settled or lost. A lost entry suspends that presumption for the rest of its term (shard/protocols/transactions.md).
 
 use std::pin::{Pin, pin};
 
@@ -251,11 +251,11 @@ impl TxnCoordinator {
         }
         caucus_sync::invariant!(
             parts.len() == self.others_of(prepare).count(),
-            "a decision requires a yes vote from every participant (protocols.md §6)"
+            "a decision requires a yes vote from every participant (shard/protocols/transactions.md)"
         );
         caucus_sync::invariant!(
             self.parts.driven.has(prepare.attempt),
-            "a driver must own its attempt until the decision (protocols.md §6)"
+            "a driver must own its attempt until the decision (shard/protocols/transactions.md)"
         );
         planted::at(planted::TXN_ALL_PREPARED);
         let votes = (parts, early_grant);

@@ -1,7 +1,7 @@
 //! Reports a *hold*: undecided transactions keep the resolved revision below the highest applied or requested one.
 //!
 //! The history of a key is complete up to the highest applied or confirmed revision, unless a prepared transaction may
-//! write the key. A report names these writes, so that a router can read ahead for its other watches (protocols.md §7).
+//! write the key. A report names these writes, so that a router can read ahead for its other watches (shard/protocols/watches.md).
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //!
 //! Three conditions must hold: all writes whose revisions were requested, granted or proposed before the call are
 //! settled; a quorum has confirmed the leadership since the call; and no transaction that was prepared by then can still
-//! commit at or below the revision. Any later write or Prepare leads to a higher revision (protocols.md §7). A snapshot
+//! commit at or below the revision. Any later write or Prepare leads to a higher revision (shard/protocols/watches.md). A snapshot
 //! read of all keys at that revision waits for the same conditions.
 
 use caucus_api::Failure;

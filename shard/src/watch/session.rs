@@ -236,7 +236,7 @@ impl WatcherSession {
             }
             caucus_sync::invariant!(
                 planted::any() || change.revision >= self.at,
-                "the position of a watch session must never decrease (protocols.md §7)"
+                "the position of a watch session must never decrease (shard/protocols/watches.md)"
             );
             self.at = change.revision;
             let Some(with_previous) = wants(&self.interests, &change.key, change.vnode) else {
@@ -271,7 +271,7 @@ impl WatcherSession {
     ) {
         caucus_sync::invariant!(
             events.last().is_none_or(|last| last.revision <= self.at),
-            "the position of a response must cover its events (protocols.md §7)"
+            "the position of a response must cover its events (shard/protocols/watches.md)"
         );
         if let Some(waiting) = self.waiting.take() {
             if !events.is_empty() && planted::fails(planted::WATCH_TELLING) {

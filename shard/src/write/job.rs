@@ -47,7 +47,7 @@ const VOTE_RESERVE_MAX: Duration = Duration::from_millis(250);
 pub(crate) type MarkedGrant = (Box<EarlyGrant>, Box<ReadMark>);
 
 /// The priority of an attempt that waits for locks in the order of home keys, and not by age. It counts as the youngest
-/// toward all attempts that have an age (protocols.md §6).
+/// toward all attempts that have an age (shard/protocols/transactions.md).
 pub(crate) const KEY_ORDERED: u64 = u64::MAX;
 
 impl WriteJob {

@@ -2,7 +2,7 @@
 //!
 //! The batches that are waiting when a request is sent share the granted block, in order. Later batches wait for the
 //! next request, and no part of a block is saved. A revision is therefore always granted after its batch was formed,
-//! which makes revisions follow real time (protocols.md §1, §2).
+//! which makes revisions follow real time (placement/protocols/revisions.md, shard/protocols/sequencer.md).
 
 use std::sync::Arc;
 use std::time::Duration;

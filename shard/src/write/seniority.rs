@@ -1,5 +1,5 @@
 //! The seniority of a request: its wait-die age, and the memory through which its retries keep an age or a place
-//! (protocols.md §6).
+//! (shard/protocols/transactions.md).
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! De-duplication: a group records request ids, so that each request executes at most once.
 //!
-//! The rule (protocols.md §3): an outcome is evicted only when every request that could refer to it is rejected. There
+//! The rule (shard/protocols/request-ids.md): an outcome is evicted only when every request that could refer to it is rejected. There
 //! are two cases:
 //!
 //! - The session reports the request as finished. Its lower sequence numbers are rejected from then on.

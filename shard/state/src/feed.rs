@@ -8,7 +8,7 @@
 //!
 //! A prepared transaction commits later, at a revision that may be lower than revisions applied in the meantime.
 //! Changes above the *resolved revision* are therefore held back. That revision is the highest applied revision, or its
-//! value when the oldest undecided Prepare was applied (protocols.md §7). It follows from the log alone, so any replica
+//! value when the oldest undecided Prepare was applied (shard/protocols/watches.md). It follows from the log alone, so any replica
 //! may report it, even a deposed leader. The leader can advance the position further with a confirmation round
 //! (`watch/resolve.rs`).
 //!
@@ -119,7 +119,7 @@ impl Feed {
             // Unit tests apply logs that no leader would produce.
             invariant!(
                 cfg!(test) || change.revision > self.position || planted::any(),
-                "no change may arrive at or below the resolved revision (protocols.md §7)"
+                "no change may arrive at or below the resolved revision (shard/protocols/watches.md)"
             );
             self.held_bytes += change.size();
             self.held.push(change);
@@ -141,7 +141,7 @@ impl Feed {
         let last = self.ring.back().map_or(0, |last| last.revision);
         invariant!(
             last <= self.position,
-            "the feed must hold back changes above the resolved revision (protocols.md §7)"
+            "the feed must hold back changes above the resolved revision (shard/protocols/watches.md)"
         );
         let first = self.ring.partition_point(|change| change.revision <= after);
         let changes = self.ring.range(first..);

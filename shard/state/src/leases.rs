@@ -1,5 +1,5 @@
 //! The lease state of a group: leases homed here, and leases of other groups that local keys may be attached to
-//! (protocols.md §8).
+//! (shard/protocols/leases.md).
 //!
 //! ```text
 //!  home     GRANT ─▶ alive ─▶ DROP                        all keys are local: one entry ends the lease
@@ -441,7 +441,7 @@ pub fn attached(
 }
 
 /// Like [`attached`], but omits the keys that `select` maps to `None`. The index includes the copies of a move, which a
-/// caller must omit before they count toward `limit` (protocols.md §8).
+/// caller must omit before they count toward `limit` (shard/protocols/leases.md).
 pub fn select_attached<T>(
     reader: &dyn Reader,
     storage: keys::StorageId,

@@ -1,4 +1,4 @@
-//! Identifies the transactions and attaches that keep a freeze from completing (protocols.md §11).
+//! Identifies the transactions and attaches that keep a freeze from completing (shard/protocols/moves.md).
 
 use caucus_api::WriteAction;
 use caucus_api::shard::{PreparedTxn, Put, Txn, Write};

@@ -133,7 +133,7 @@ impl TxnTable {
     pub(super) fn prepare(&mut self, txn: &mut Txn, attempt: PreparedTxn, set: ReadWriteSet) {
         caucus_sync::invariant!(
             !self.all.contains_key(&attempt.attempt),
-            "a Prepare must not replace the record of an attempt (protocols.md §6)"
+            "a Prepare must not replace the record of an attempt (shard/protocols/transactions.md)"
         );
         txn.holds(attempt.encoded_len());
         let attempt = Arc::new(attempt);
@@ -162,7 +162,7 @@ impl TxnTable {
     pub(super) fn record(&mut self, txn: &mut Txn, decided: PreparedTxn) {
         caucus_sync::invariant!(
             decided.revision > 0,
-            "a decision must record its commit revision (protocols.md §6)"
+            "a decision must record its commit revision (shard/protocols/transactions.md)"
         );
         let attempt = decided.attempt;
         self.floors.remove(&attempt);
@@ -212,11 +212,11 @@ impl TxnTable {
         if !self.ended.is_empty() {
             caucus_sync::invariant!(
                 !self.all.is_empty() || self.locks.is_empty(),
-                "locks must be released with their attempt (protocols.md §6)"
+                "locks must be released with their attempt (shard/protocols/transactions.md)"
             );
             planted::check_invariant!(
                 planted::any() || self.undecided().all(|one| self.locks.holds(one.attempt)),
-                "an undecided attempt must hold its locks (protocols.md §6)"
+                "an undecided attempt must hold its locks (shard/protocols/transactions.md)"
             );
             prepared.end(self.ended.drain(..));
         }

@@ -80,7 +80,7 @@ impl PublishedState {
         view.resolved = state.feed.position();
         invariant!(
             view.resolved >= old.resolved,
-            "the resolved revision must not decrease (protocols.md §7)"
+            "the resolved revision must not decrease (shard/protocols/watches.md)"
         );
         if state.is_closed {
             view.engine.freeze();

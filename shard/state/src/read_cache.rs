@@ -8,7 +8,7 @@
 //!   state machine   freezes the view ─▶ writes the engine ─▶ replaces changed keys and their placeholders ─▶ publishes
 //! ```
 //!
-//! An entry is therefore gone before the first view for which it is wrong (protocols.md §5).
+//! An entry is therefore gone before the first view for which it is wrong (shard/protocols/reads.md).
 //!
 //! The replicas of a node share one capacity, so a busy group can use all of it. Each key is tagged with a *generation*
 //! that is unique on the node. A replica clears its part by starting a new generation, and the old entries age out.

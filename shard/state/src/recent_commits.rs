@@ -1,5 +1,5 @@
-//! The latest cross-group transactions that a replica has committed, kept in memory for a group recovery (protocols.md
-//! §13). They show which transactions a recovered group lacks, and complete those of which it has only the Prepare.
+//! The latest cross-group transactions that a replica has committed, kept in memory for a group recovery
+//! (router/protocols/group-recovery.md). They show which transactions a recovered group lacks, and complete those of which it has only the Prepare.
 //!
 //! Each partner group has its own queue. The queue of a group without a quorum therefore keeps its content, however long
 //! the other groups continue.

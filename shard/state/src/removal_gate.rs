@@ -5,7 +5,7 @@ use std::sync::MutexGuard;
 use caucus_sync::Mutex;
 
 /// Separates the steps of removal from the copies of a followed store. A copy may store a value again that a step is about
-/// to delete with its history record (protocols.md §21).
+/// to delete with its history record (router/protocols/follower-mode.md).
 #[derive(Debug, Default)]
 pub(crate) struct RemovalGate(Mutex<RemovalGateState>);
 

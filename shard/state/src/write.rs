@@ -77,7 +77,7 @@ impl Effects<'_> {
     ) -> Result<Outcome, caucus_engine::Error> {
         caucus_sync::invariant!(
             self.vnodes.owned().contains(vnode, &write.key),
-            "a write must execute only in a vnode that the group serves (protocols.md §2)"
+            "a write must execute only in a vnode that the group serves (shard/protocols/sequencer.md)"
         );
         let at = keys::current(self.txn.storage(), vnode.0, &write.key);
         let old = self.old(vnode, &write.key, &at)?;
@@ -209,11 +209,11 @@ impl Effects<'_> {
         // Unit tests apply corrupt records, and logs that no leader would produce.
         planted::check_invariant!(
             cfg!(test) || planted::any() || self.vnodes.is_here(vnode, key),
-            "a key must change only in the group that holds its vnode (protocols.md §11)"
+            "a key must change only in the group that holds its vnode (shard/protocols/moves.md)"
         );
         planted::check_invariant!(
             cfg!(test) || planted::any() || old_head.is_none_or(|old| old.mod_revision < revision),
-            "the revisions of a key must increase (protocols.md §2)"
+            "the revisions of a key must increase (shard/protocols/sequencer.md)"
         );
         let stored = match old {
             Some(CachedRecord { stored: None, .. }) => self.txn.get(&at)?,

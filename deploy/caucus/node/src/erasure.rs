@@ -1,4 +1,4 @@
-//! Erases a follower's obsolete secrets from this node's files (protocols.md §21).
+//! Erases a follower's obsolete secrets from this node's files (router/protocols/follower-mode.md).
 //!
 //! The secrets are in the placement group's log, and in old versions of the catalog and of the stored accounts. Those may lie
 //! under an earlier storage ID or in any blob file, so only a defragmentation reaches all of them.

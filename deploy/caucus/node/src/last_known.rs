@@ -1,7 +1,7 @@
 //! The last cluster map and accounts that this node received, kept on disk for a start without a quorum.
 //!
 //! The stored map is safe to act on for the same reason as the map of a lagging placement replica: tombstones keep
-//! removed replicas from starting, and no replica is deleted without its group's confirmation (protocols.md §10).
+//! removed replicas from starting, and no replica is deleted without its group's confirmation (placement/protocols/membership.md).
 
 use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Executes the steps of a group recovery on this node (protocols.md §13). A router decides which steps to take.
+//! Executes the steps of a group recovery on this node (router/protocols/group-recovery.md). A router decides which steps to take.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! [`OfflineRecovery`] reads any engine's snapshot and writes only to a scratch engine, so the simulator runs it on
-//! in-memory disks. [`run`] adds data directories, the confirmation and the destination. protocols.md lists the rules,
+//! in-memory disks. [`run`] adds data directories, the confirmation and the destination. deploy/caucus/protocols/offline-recovery.md lists the rules,
 //! under "Offline recovery".
 
 mod command;

@@ -48,7 +48,7 @@ fn only_a_safety_assertion_ends_the_process() {
         output.status
     };
     assert!(run("a bug in a handler").success());
-    assert!(run("a handler quotes the key (protocols.md §1)").success());
+    assert!(run("a handler quotes the key (placement/protocols/revisions.md)").success());
     let status = run(VIOLATION);
     assert_eq!(status.signal(), Some(Signal::ABORT.as_raw()));
 }

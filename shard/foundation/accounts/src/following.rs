@@ -1,4 +1,4 @@
-//! The record of a cluster that follows another store (protocols.md §21). It is stored with the accounts, because it holds
+//! The record of a cluster that follows another store (router/protocols/follower-mode.md). It is stored with the accounts, because it holds
 //! the source's credentials, and every node consults it before a write.
 
 use std::collections::BTreeMap;

@@ -30,7 +30,7 @@ use crate::shard::Item;
 pub const FORMAT: u32 = 2;
 /// The request header in which a client states the highest format that it reads. The default is format 1.
 pub const FORMAT_HEADER: &str = "caucus-backup-format";
-/// The header with the generation of a cluster's history (protocols.md §17). A response states the current generation,
+/// The header with the generation of a cluster's history (deploy/caucus/protocols/backup-chains.md). A response states the current generation,
 /// and a request states the one that it requires.
 pub const GENERATION_HEADER: &str = "caucus-generation";
 /// The request header that makes the writes of a restore conditional. The revision of each entry is then the one at which

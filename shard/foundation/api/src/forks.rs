@@ -1,4 +1,4 @@
-//! The first revision after a forced promotion, a full restore or a recovery (protocols.md §21). Pure.
+//! The first revision after a forced promotion, a full restore or a recovery (router/protocols/follower-mode.md). Pure.
 //!
 //! The *clock revision* grows faster than any cluster's revisions. A fork that starts there therefore exceeds all earlier
 //! forks, even unknown ones, provided that none of them has started above the clock revision of its own time.

@@ -1,4 +1,4 @@
-//! Recognizes the reads that may confirm the holder of a lock, which a former primary must refuse (protocols.md §21).
+//! Recognizes the reads that may confirm the holder of a lock, which a former primary must refuse (router/protocols/follower-mode.md).
 
 use crate::shard::{Item, Txn, TxnDone};
 use crate::{TxnOp, TxnOpAnswer};

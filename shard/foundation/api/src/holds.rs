@@ -1,4 +1,4 @@
-//! History holds: the part of the catalog that decides how much history may be removed (protocols.md §20).
+//! History holds: the part of the catalog that decides how much history may be removed (placement/protocols/history-holds.md).
 //!
 //! ```text
 //!  revisions ──── removable ──── hold ──────── floor ─────────▶
@@ -278,7 +278,7 @@ impl HistoryHolds {
         self.floor = self.floor.max(self.removable);
         caucus_sync::invariant!(
             self.limit(self.removable) == self.removable,
-            "a removal must not pass an intact hold (protocols.md §20)"
+            "a removal must not pass an intact hold (placement/protocols/history-holds.md)"
         );
         Ok(*self != before)
     }

@@ -1,4 +1,4 @@
-//! The queues of latches, which order the compare-and-swap updates of recipes (protocols.md §22).
+//! The queues of latches, which order the compare-and-swap updates of recipes (router/protocols/latches.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::MutexGuard;

@@ -1,4 +1,4 @@
-//! The messages of a group recovery (protocols.md §13). A router sends them to single nodes, because the groups that
+//! The messages of a group recovery (router/protocols/group-recovery.md). A router sends them to single nodes, because the groups that
 //! they concern have no leader. Tags must never change.
 
 use bytes::Bytes;

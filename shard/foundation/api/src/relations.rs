@@ -1,4 +1,4 @@
-//! The state that a data group shares with the catalog and with other groups (protocols.md §13).
+//! The state that a data group shares with the catalog and with other groups (router/protocols/group-recovery.md).
 //! Tags must never change.
 
 use bytes::Bytes;

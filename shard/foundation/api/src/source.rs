@@ -1,4 +1,4 @@
-//! Validates the data of a followed store before it enters a log (protocols.md §21).
+//! Validates the data of a followed store before it enters a log (router/protocols/follower-mode.md).
 //!
 //! A large value is stored under its key and its record's revision. If two versions of a key had the same revision, the
 //! compaction of one would delete the value of the other.

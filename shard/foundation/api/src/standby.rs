@@ -1,4 +1,4 @@
-//! The responses of a primary to its standby, under `/v1/standby/` (protocols.md §21). The two clusters may run different
+//! The responses of a primary to its standby, under `/v1/standby/` (router/protocols/follower-mode.md). The two clusters may run different
 //! releases, so tags are never reused.
 
 use bytes::BytesMut;
@@ -57,7 +57,7 @@ pub struct PrimaryHead {
     pub standing: Vec<u8>,
 }
 
-/// Returns the ID of a cluster's history, which changes with its generation (protocols.md §17).
+/// Returns the ID of a cluster's history, which changes with its generation (deploy/caucus/protocols/backup-chains.md).
 pub fn history_id(cluster: &str, generation: u64) -> String {
     format!("{cluster}-{generation}")
 }

@@ -1,4 +1,4 @@
-//! Fencing of the nodes that a group recovery has left behind (protocols.md §13).
+//! Fencing of the nodes that a group recovery has left behind (router/protocols/group-recovery.md).
 //!
 //! Every hello carries the sender's generation, and links exist only within one generation. A member that meets a higher
 //! generation enters it if the recovery has prepared it on that member, and is fenced otherwise. A fenced node closes all links

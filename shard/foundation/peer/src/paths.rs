@@ -1,5 +1,5 @@
 //! Indirect probes and request forwarding: the path to each peer is direct, or through a relay while the direct link is cut
-//! (protocols.md §18).
+//! (shard/protocols/partial-failures.md).
 //!
 //! ```text
 //!   no response for 0.5 s ─▶ ping ─▶ still none, or no connection ─▶ probe directly ─▶ probe through relays

@@ -313,7 +313,7 @@ impl Log {
     fn wake_waiters(&self) {
         caucus_sync::invariant!(
             self.broken().is_some(),
-            "an entry must be written before it is applied (protocols.md §9)"
+            "an entry must be written before it is applied (shard/protocols/log.md)"
         );
         self.written.send_replace(u64::MAX);
     }

@@ -265,7 +265,7 @@ impl Adapter {
                     .applied
                     .last
                     .is_none_or(|last| last.index + 1 == id.index),
-            "entries must be applied in index order, without gaps (protocols.md §9)"
+            "entries must be applied in index order, without gaps (shard/protocols/log.md)"
         );
         let gathered = self.gathered.get_or_insert_with(|| Gathered {
             txn: Txn::new(self.view.clone()),

@@ -289,7 +289,7 @@ impl Departure {
     pub fn end(&self) -> Result<Content, Error> {
         caucus_sync::invariant!(
             self.ranges.is_empty() && self.changes.is_empty(),
-            "a copy is complete only when its last pass was read to the end (protocols.md §11)"
+            "a copy is complete only when its last pass was read to the end (shard/protocols/moves.md)"
         );
         let (storage, reader) = (self.moment.storage, &*self.moment.snapshot);
         let position = record::position(reader, storage)?;

@@ -1,4 +1,4 @@
-//! The records of requests with a client's idempotency key, which a group retains for a time window (protocols.md §3).
+//! The records of requests with a client's idempotency key, which a group retains for a time window (shard/protocols/request-ids.md).
 //!
 //! ```text
 //!  IDEMPOTENT         timestamp | 0 | chunk number    ▶  records: ID, home vnode, fingerprint, outcome, results

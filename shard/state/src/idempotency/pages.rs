@@ -1,4 +1,4 @@
-//! Lists a group's idempotency records for a standby (protocols.md §21).
+//! Lists a group's idempotency records for a standby (router/protocols/follower-mode.md).
 
 use caucus_api::shard::{RequestCursor, RequestPage};
 use caucus_engine::{Direction, Error, Space, keys};

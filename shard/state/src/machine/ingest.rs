@@ -1,4 +1,4 @@
-//! Physical replication from another store: the state machine's steps in follower mode (protocols.md §21).
+//! Physical replication from another store: the state machine's steps in follower mode (router/protocols/follower-mode.md).
 //!
 //! ```text
 //!   Begin ─▶ Clear… ─▶ Load… ─▶ complete ──frontier──▶ the copy is visible
@@ -157,7 +157,7 @@ impl GroupState {
         let record = &mut self.ingest.record;
         caucus_sync::invariant!(
             (ingest.driver, ingest.number) > (record.driver, record.number),
-            "the steps of the drivers must apply once and in order (protocols.md §21)"
+            "the steps of the drivers must apply once and in order (router/protocols/follower-mode.md)"
         );
         (record.driver, record.number) = (ingest.driver, ingest.number);
         record.frontier = record.frontier.max(ingest.frontier);
@@ -199,7 +199,7 @@ impl GroupState {
         };
         caucus_sync::invariant!(
             planted::any() || staged.through <= self.ingest.record.frontier,
-            "a staged batch must commit only when the frontier covers it (protocols.md §21)"
+            "a staged batch must commit only when the frontier covers it (router/protocols/follower-mode.md)"
         );
         txn.delete(keys::meta(txn.storage(), META_STAGED));
         let (view, changed_before) = (self.published.clone(), self.changes.len());
@@ -258,7 +258,7 @@ impl GroupState {
     fn clear_for_copy(&mut self, txn: &mut Txn, revision: u64) -> Result<(), Error> {
         caucus_sync::invariant!(
             self.ingest.record.is_following,
-            "a copy must delete keys only between Begin and End (protocols.md §21)"
+            "a copy must delete keys only between Begin and End (router/protocols/follower-mode.md)"
         );
         self.ingest.record.copy = revision;
         // A compacted revision counts as granted, so it must not pass the frontier.

@@ -39,26 +39,26 @@ impl GroupState {
         }
         invariant!(
             self.highest >= start.highest,
-            "the highest applied revision must never decrease (protocols.md §2)"
+            "the highest applied revision must never decrease (shard/protocols/sequencer.md)"
         );
         invariant!(
             self.arrivals.taken == start.taken || self.highest > start.highest,
-            "a Take must be ordered like a write (protocols.md §11)"
+            "a Take must be ordered like a write (shard/protocols/moves.md)"
         );
         let keeps_keys = self.changes.len() == start.changes;
         match verdict {
             WriteVerdict::Refused(_) => invariant!(
                 keeps_keys && self.highest == start.highest,
-                "a rejected write must have no effect (protocols.md §2)"
+                "a rejected write must have no effect (shard/protocols/sequencer.md)"
             ),
             WriteVerdict::Done(outcome) => invariant!(
                 keeps_keys || outcome.revision == start.revision,
-                "a duplicate request must not execute again (protocols.md §3)"
+                "a duplicate request must not execute again (shard/protocols/request-ids.md)"
             ),
             WriteVerdict::Prepared { .. } | WriteVerdict::Stepped | WriteVerdict::Repeated(_) => {
                 invariant!(
                     keeps_keys,
-                    "a transaction must change keys only when it commits (protocols.md §6)"
+                    "a transaction must change keys only when it commits (shard/protocols/transactions.md)"
                 )
             }
             WriteVerdict::Txn(_) | WriteVerdict::Committed { .. } => {}
@@ -77,17 +77,17 @@ impl GroupState {
         if let Some(WriteAction::Commit(commit)) = &write.action {
             invariant!(
                 first == commit.revision && last == commit.revision,
-                "a participant must commit at the revision of the decision (protocols.md §6)"
+                "a participant must commit at the revision of the decision (shard/protocols/transactions.md)"
             );
             invariant!(
                 self.highest >= commit.revision,
-                "a Commit must raise the highest applied revision (protocols.md §6)"
+                "a Commit must raise the highest applied revision (shard/protocols/transactions.md)"
             );
             return;
         }
         invariant!(
             first > start.highest,
-            "only a Commit may change a key below an applied revision (protocols.md §2)"
+            "only a Commit may change a key below an applied revision (shard/protocols/sequencer.md)"
         );
         // Only the leader keeps a series out of these actions.
         if let Some(WriteAction::Own(_) | WriteAction::Settle(_)) = write.action {
@@ -95,11 +95,11 @@ impl GroupState {
         }
         invariant!(
             first >= start.revision && last - start.revision < u64::from(revision_count(write)),
-            "a write must use only the revisions that its batch has for it (protocols.md §2, §15)"
+            "a write must use only the revisions that its batch has for it (shard/protocols/sequencer.md, shard/protocols/zookeeper-order.md)"
         );
         invariant!(
             last <= self.highest,
-            "the highest applied revision must cover every change (protocols.md §2)"
+            "the highest applied revision must cover every change (shard/protocols/sequencer.md)"
         );
     }
 
@@ -109,23 +109,23 @@ impl GroupState {
         match (&write.action, verdict) {
             (_, WriteVerdict::Prepared { attempt, .. }) => invariant!(
                 decision(*attempt).is_some(),
-                "a yes vote requires a record of its attempt (protocols.md §6)"
+                "a yes vote requires a record of its attempt (shard/protocols/transactions.md)"
             ),
             (Some(WriteAction::Settle(settle)), WriteVerdict::Committed { revision, .. }) => {
                 let attempt = settle.prepare.as_ref().map(|prepare| prepare.attempt);
                 invariant!(
                     attempt.and_then(decision) == Some(*revision),
-                    "a coordinator must record the decision that it reports (protocols.md §6)"
+                    "a coordinator must record the decision that it reports (shard/protocols/transactions.md)"
                 );
             }
             (Some(WriteAction::Commit(commit)), WriteVerdict::Committed { .. }) => invariant!(
                 decision(commit.attempt).is_none(),
-                "an acknowledged Commit must end its attempt (protocols.md §6)"
+                "an acknowledged Commit must end its attempt (shard/protocols/transactions.md)"
             ),
             (Some(WriteAction::Abort(abort)), WriteVerdict::Committed { revision, .. }) => {
                 invariant!(
                     decision(abort.attempt) == Some(*revision),
-                    "an Abort must not remove a decision (protocols.md §6)"
+                    "an Abort must not remove a decision (shard/protocols/transactions.md)"
                 );
             }
             _ => {}
@@ -137,7 +137,7 @@ impl GroupState {
     pub(super) fn assert_not_served(&self, keys: &VnodeRanges, step: &str) {
         invariant!(
             planted::any() || self.vnodes.owned().intersection(keys).is_empty(),
-            "{step} must not affect keys that the group serves (protocols.md §11)"
+            "{step} must not affect keys that the group serves (shard/protocols/moves.md)"
         );
     }
 }

@@ -105,7 +105,7 @@ pub struct GroupState {
     scanned_bytes: u64,
 }
 
-/// The first revision of a batch whose writes have none (protocols.md §6).
+/// The first revision of a batch whose writes have none (shard/protocols/transactions.md).
 pub const NO_REVISION: u64 = 0;
 
 impl GroupState {
@@ -294,7 +294,7 @@ impl GroupState {
         })
     }
 
-    /// Applies one write. The order of the checks follows protocols.md §2.
+    /// Applies one write. The order of the checks follows shard/protocols/sequencer.md.
     fn write(
         &mut self,
         txn: &mut Txn,

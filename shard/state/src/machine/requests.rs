@@ -1,4 +1,4 @@
-//! Records the outcomes of requests, and returns them to retries (protocols.md §3).
+//! Records the outcomes of requests, and returns them to retries (shard/protocols/request-ids.md).
 
 use bytes::Bytes;
 use caucus_api::OutcomeKind;

@@ -1,4 +1,4 @@
-//! Applies transactions, either in a single group or in steps across groups (protocols.md §6).
+//! Applies transactions, either in a single group or in steps across groups (shard/protocols/transactions.md).
 //!
 //! A participant applies Prepare, and then Commit or Abort. The coordinator decides in one Settle entry (see `settle`),
 //! and drops the decision with Forget. Aborts need no record (presumed abort).
@@ -178,7 +178,7 @@ impl GroupState {
     ) -> Result<(), Error> {
         caucus_sync::invariant!(
             revision > self.highest,
-            "applied revisions must increase, except in a Commit (protocols.md §2)"
+            "applied revisions must increase, except in a Commit (shard/protocols/sequencer.md)"
         );
         self.published
             .load()
@@ -465,7 +465,7 @@ impl GroupState {
     ) -> Result<Option<Vec<Answer>>, Error> {
         caucus_sync::invariant!(
             planted::any() || revision > attempt.floor,
-            "a commit revision must exceed the floor of its Prepare (protocols.md §6)"
+            "a commit revision must exceed the floor of its Prepare (shard/protocols/transactions.md)"
         );
         let prepare = attempt.prepare.as_ref();
         let parts = prepare

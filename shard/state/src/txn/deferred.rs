@@ -1,5 +1,5 @@
 //! Deferred reads: a group that only contributes small range reads to a response is a *reader*. It stays out of
-//! two-phase commit, and is read at the commit revision (protocols.md §6).
+//! two-phase commit, and is read at the commit revision (shard/protocols/transactions.md).
 
 use caucus_api::TxnOp;
 use caucus_api::arrange::cuts_first;

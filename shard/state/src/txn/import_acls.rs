@@ -1,4 +1,4 @@
-//! The ACL checks of a restore by a user without the `admin` privilege (`router/PROTOCOLS.md`).
+//! The ACL checks of a restore by a user without the `admin` privilege (`router/protocols/ownership.md`).
 
 use bytes::Bytes;
 use caucus_api::ZnodeKind;

@@ -1,4 +1,4 @@
-//! Records the order of the changes in a ZooKeeper `multi`, for the watches of its tree (protocols.md §15).
+//! Records the order of the changes in a ZooKeeper `multi`, for the watches of its tree (shard/protocols/zookeeper-order.md).
 
 use bytes::Bytes;
 use caucus_api::ZnodeStepKind;

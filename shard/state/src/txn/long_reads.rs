@@ -1,4 +1,4 @@
-//! Long reads during an apply (protocols.md §5).
+//! Long reads during an apply (shard/protocols/reads.md).
 //!
 //! They delay the later writes of their group, but they must not occupy an async worker, which all groups share.
 

@@ -1,7 +1,7 @@
 //! The locks of one view, which make reads wait.
 //!
 //! A reader waits only for the locks up to its [`LockMark`]. A later holder requests its commit revision after its Prepare,
-//! so it commits above every revision that was granted before the mark was taken (protocols.md §5).
+//! so it commits above every revision that was granted before the mark was taken (shard/protocols/reads.md).
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The results that are stored with a transaction's outcome, so that a retry needs no history (protocols.md §3).
+//! The results that are stored with a transaction's outcome, so that a retry needs no history (shard/protocols/request-ids.md).
 
 use bytes::Bytes;
 use caucus_api::shard::{Answer, Item, Part, Placed, Ranged, Record, Txn, TxnDone, VotedAnswer};

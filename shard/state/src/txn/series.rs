@@ -1,4 +1,4 @@
-//! A series: a transaction that carries the pipelined requests of a ZooKeeper client (protocols.md §15).
+//! A series: a transaction that carries the pipelined requests of a ZooKeeper client (shard/protocols/zookeeper-order.md).
 //!
 //! A series is proposed, deduplicated and rejected as one write, but each of its operations takes its own revision.
 

@@ -1,6 +1,6 @@
-//! Model DR: a transaction commits without a group that it only reads, and then reads that group at the commit revision.
+//! Model `deferred_reads`: a transaction commits without a group that it only reads, and then reads that group at the commit revision.
 //!
-//! The transaction is one step in its coordinator (model R has the details). Its *reader* holds one key, which another
+//! The transaction is one step in its coordinator (model `settle` has the details). Its *reader* holds one key, which another
 //! client writes once. The key can move, the reader can lose its quorum, and a compaction can discard the history. A
 //! complete response must show the key as of the commit revision.
 
@@ -158,7 +158,7 @@ impl TransitionSystem for DeferredReads {
     }
 }
 
-/// Returns the cases of model DR.
+/// Returns the cases of model `deferred_reads`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = DeferredReads {
         probes: true,

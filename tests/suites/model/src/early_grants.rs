@@ -1,8 +1,8 @@
-//! Model Y: a write's revision is granted before the write reaches its leader.
+//! Model `early_grants`: a write's revision is granted before the write reaches its leader.
 //!
 //! The router takes a read mark and offers its half of the oracle round, and the leader completes the round. Meanwhile
 //! the oracle may be replaced, another group may complete a write, and the leader may serve a read of the key or resolve
-//! a revision. An ordinary grant is correct by models A and F, so only an accepted early grant is checked.
+//! a revision. An ordinary grant is correct by models `oracle` and `entries`, so only an accepted early grant is checked.
 //!
 //! Two faster or simpler designs fail: a floor of the revisions that readers have named instead of the read mark, and
 //! a proposal that does not wait for the oracle's confirmation.
@@ -129,7 +129,7 @@ impl TransitionSystem for EarlyGrants {
     }
 }
 
-/// Returns the cases of model Y.
+/// Returns the cases of model `early_grants`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = EarlyGrants {
         is_router_on_oracle: true,

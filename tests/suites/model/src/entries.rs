@@ -1,4 +1,4 @@
-//! Model F: several operations share one log entry, with consecutive revisions from one block. `apply` rejects an
+//! Model `entries`: several operations share one log entry, with consecutive revisions from one block. `apply` rejects an
 //! operation if its key is locked or its revision is not above the highest applied one. A rejected operation has no
 //! effect and requests a new revision, while the rest of the entry applies.
 //!
@@ -381,7 +381,7 @@ impl TransitionSystem for Entries {
     }
 }
 
-/// Returns the cases of model F.
+/// Returns the cases of model `entries`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     cases! {
         "F correct: several operations per entry": HoldsSlow, CORRECT;

@@ -1,4 +1,4 @@
-//! Model AB: two drivers copy a followed store's changes into two groups, while a client reads and watches.
+//! Model `followed_changes`: two drivers copy a followed store's changes into two groups, while a client reads and watches.
 //!
 //! The source's revision 1 changes a key in each group, and revision 2 only the key in group 0. A set of revisions is a
 //! bit mask. Either driver may claim at any time, and the network repeats and delays every step without limit.
@@ -229,7 +229,7 @@ impl TransitionSystem for IngestRules {
     }
 }
 
-/// Returns the cases of model AB.
+/// Returns the cases of model `followed_changes`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = IngestRules {
         fences_steps: true,

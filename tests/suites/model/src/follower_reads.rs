@@ -1,4 +1,4 @@
-//! Model U: a follower serves a linearizable read of one key, while a write to that key is in progress.
+//! Model `follower_reads`: a follower serves a linearizable read of one key, while a write to that key is in progress.
 //!
 //! The group has three voters: the first leader, the follower that reads, and a third replica that may take over with
 //! the follower's vote. The read must return the write if, before the read arrived, a client could know that the write
@@ -128,7 +128,7 @@ impl TransitionSystem for FollowerReads {
         step(can_apply, "apply on the follower", &|it| {
             it.is_applied_on_follower = true;
         });
-        // A leader that is deposed with a write in flight fails the round, which model B covers.
+        // A leader that is deposed with a write in flight fails the round, which model `store` covers.
         let is_settled = matches!(s.write, WriteStage::Unsent | WriteStage::AppliedOnLeader);
         step(!s.is_deposed && is_settled, "elect", &|it| {
             it.is_deposed = true
@@ -154,7 +154,7 @@ impl TransitionSystem for FollowerReads {
     }
 }
 
-/// Returns the cases of model U.
+/// Returns the cases of model `follower_reads`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = FollowerReads {
         has_fresh_vote: true,

@@ -1,8 +1,8 @@
-//! Model V: a strictly serializable read of one key overlaps its request to the oracle.
+//! Model `global_reads`: a strictly serializable read of one key overlaps its request to the oracle.
 //!
 //! Two writes take revisions 1 and 2, from either of two oracle terms, and one of them changes the key. The response must
 //! have a revision at or above all that were granted before the read arrived, and must reflect the key's write if its
-//! revision is covered. The read of the group is one step, which waits for the write if that is in flight (models B and U).
+//! revision is covered. The read of the group is one step, which waits for the write if that is in flight (models `store` and `follower_reads`).
 //! A replica may instead read its own state, which is certain to contain the write only up to its resolved revision.
 
 use crate::case::Expected::{Fails, Holds};
@@ -118,7 +118,7 @@ impl TransitionSystem for GlobalReads {
     }
 }
 
-/// Returns the cases of model V.
+/// Returns the cases of model `global_reads`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = GlobalReads {
         is_on_oracle: false,

@@ -1,4 +1,4 @@
-//! Model J: a read at revision R runs concurrently with a compaction at C. The reader may access data that the
+//! Model `history`: a read at revision R runs concurrently with a compaction at C. The reader may access data that the
 //! compaction is deleting, and must either fail with `compacted` or see the state at R.
 //!
 //! The model has two keys with history, read in consecutive pages. It includes puts, deletes of one key, compactions,
@@ -279,7 +279,7 @@ impl TransitionSystem for CompactionModel {
     }
 }
 
-/// Returns the cases of model J.
+/// Returns the cases of model `history`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     cases! {
         "J correct: read at R during compaction": Holds, CORRECT;

@@ -1,4 +1,4 @@
-//! Model AA: a client's compaction raises the floor, while a hold is taken and a vnode moves to a new group.
+//! Model `holds`: a client's compaction raises the floor, while a hold is taken and a vnode moves to a new group.
 //!
 //! The client compacts to revision 2, and the hold is at revision 1. The collector reads the catalog, has it authorize a
 //! removal, and compacts the groups, each in a separate step. Group 1 joins the map at any time, and then takes the vnode.
@@ -126,7 +126,7 @@ impl TransitionSystem for HoldRules {
     }
 }
 
-/// Returns the cases of model AA.
+/// Returns the cases of model `holds`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = HoldRules {
         obeys_catalog: true,

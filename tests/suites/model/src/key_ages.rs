@@ -1,4 +1,4 @@
-//! Model H2: the age of one idempotency record, through leader changes and a move to a group with another clock.
+//! Model `key_ages`: the age of one idempotency record, through leader changes and a move to a group with another clock.
 //!
 //! Each group stores its time in the log. A leader continues from the stored time at the rate of real time, and logs a
 //! tick after each unit. The record is written in group 0 at real time 0.
@@ -102,7 +102,7 @@ impl TransitionSystem for AgeRules {
     }
 }
 
-/// Returns the cases of model H2.
+/// Returns the cases of model `key_ages`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = AgeRules {
         stores_time: true,

@@ -1,4 +1,4 @@
-//! Model LA: three requests increment keys of two groups by compare-and-swap.
+//! Model `latches`: three requests increment keys of two groups by compare-and-swap.
 //!
 //! A request enters the queues of all its groups while it reads. No increment may be lost, and every live request must
 //! finish. A request may lose its first attempt, but no later one, unless a leader has lost its queue.
@@ -159,7 +159,7 @@ impl TransitionSystem for LatchProtocol {
     }
 }
 
-/// Returns the cases of model LA.
+/// Returns the cases of model `latches`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = LatchProtocol {
         waits: true,

@@ -1,4 +1,4 @@
-//! Model Z: a put waits for a key that two transactions lock in shared mode.
+//! Model `lock_fairness`: a put waits for a key that two transactions lock in shared mode.
 //!
 //! Each transaction also locks a second key, in another group, exclusively. Its two Prepares run in any order, and the vote
 //! for the shared key may be lost. No Prepare may overtake the waiting put, and all three requests must be able to finish.
@@ -109,7 +109,7 @@ impl TransitionSystem for LockFairness {
     }
 }
 
-/// Returns the cases of model Z.
+/// Returns the cases of model `lock_fairness`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = LockFairness {
         reserves: true,

@@ -1,4 +1,4 @@
-//! Model Z2: the places of retries and of lease deletions in the queue of one key.
+//! Model `lock_places`: the places of retries and of lease deletions in the queue of one key.
 //!
 //! One transaction restarts and arrives again. An older one holds a lock elsewhere, which causes such restarts. A third one
 //! only waits, and two lease deletions arrive sequentially.
@@ -112,7 +112,7 @@ impl TransitionSystem for LockPlaces {
     }
 }
 
-/// Returns the cases of model Z2.
+/// Returns the cases of model `lock_places`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = LockPlaces {
         keeps_place: true,

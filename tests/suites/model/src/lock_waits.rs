@@ -1,4 +1,4 @@
-//! Model W: three transactions of two groups each hold their participant's lock, and wait for the locks of the others.
+//! Model `lock_waits`: three transactions of two groups each hold their participant's lock, and wait for the locks of the others.
 //!
 //! The model allows any conflicts, so each Settle may meet the locks of any other transaction. It explores all
 //! assignments of home keys, and of attempts that wait by age or in the order of home keys. No waits may form a cycle.
@@ -111,7 +111,7 @@ impl TransitionSystem for LockWaits {
     }
 }
 
-/// Returns the cases of model W.
+/// Returns the cases of model `lock_waits`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = LockWaits {
         is_strict: true,

@@ -1,4 +1,4 @@
-//! Model L: progress notifications ("marks": no event at or below r follows) of two groups, and a watch over both that
+//! Model `marks`: progress notifications ("marks": no event at or below r follows) of two groups, and a watch over both that
 //! delivers a revision once both positions have reached it.
 //!
 //! A group consists of a partially committed log, the leader's applied prefix, its sequencer (one requested or held
@@ -485,7 +485,7 @@ impl TransitionSystem for Marks {
     }
 }
 
-/// Returns the cases of model L.
+/// Returns the cases of model `marks`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let late = "an event is committed at or below";
     let lacks = "the delivered stream misses an event";

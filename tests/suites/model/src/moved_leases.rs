@@ -1,9 +1,9 @@
-//! Model O: a lease ends while its key moves between two groups. The lease's home is one of them or a third
+//! Model `moved_leases`: a lease ends while its key moves between two groups. The lease's home is one of them or a third
 //! group. A move first registers the target group at the home. The revocation queries the home and the registered groups
 //! in any order, and repeats the round if a group lost a vnode in the meantime. The target group ignores its copy of the
 //! key, which can be outdated for as long as the move lasts.
 //!
-//! Model M covers attaching keys and deposed leaders, and model N covers the move protocol.
+//! Model `revoke` covers attaching keys and deposed leaders, and model `moves` covers the move protocol.
 
 use crate::case::Expected::*;
 use crate::case::{ModelCase, cases};
@@ -304,7 +304,7 @@ impl TransitionSystem for MovedLeases {
     }
 }
 
-/// Returns the cases of model O.
+/// Returns the cases of model `moved_leases`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let outlives = "a key outlives its lease";
     let delays = "a copy delays the end of a lease";

@@ -1,9 +1,9 @@
-//! Model N: ownership and content of a vnode during a move. The catalog decides the outcome. The source group's leader
+//! Model `moves`: ownership and content of a vnode during a move. The catalog decides the outcome. The source group's leader
 //! copies the vnode, freezes it and requests the ownership flip. A leader that gets no response, or a new leader,
 //! restarts the move under a new number.
 //!
 //! A message that was sent once may arrive at any time, repeatedly. A deposed leader continues from its in-memory
-//! state, but cannot append to its group's log. The content is represented by the number of the last write. Model B
+//! state, but cannot append to its group's log. The content is represented by the number of the last write. Model `store`
 //! covers revisions, transactions and watches.
 
 use crate::case::Expected::*;
@@ -521,7 +521,7 @@ impl TransitionSystem for Moves {
     }
 }
 
-/// Returns the cases of model N.
+/// Returns the cases of model `moves`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let two = "two groups own the vnode";
     let lost = "writes are lost";

@@ -1,4 +1,4 @@
-//! Model A: the revision oracle, with two nodes and up to four terms. The leaders of all terms keep acting on their
+//! Model `oracle`: the revision oracle, with two nodes and up to four terms. The leaders of all terms keep acting on their
 //! in-memory state, but a deposed leader can neither commit nor get a quorum's confirmation.
 
 use crate::case::{Expected::*, ModelCase, cases};
@@ -378,7 +378,7 @@ impl OracleModel {
     }
 }
 
-/// Returns the cases of model A. A block size of 255 marks an unused request slot.
+/// Returns the cases of model `oracle`. A block size of 255 marks an unused request slot.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let d = Flags::default();
     let oracle = |want, terms| OracleModel {

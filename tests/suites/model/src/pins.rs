@@ -1,4 +1,4 @@
-//! Model AI: a reader of revision 1 and the copy of a move, while two replicas remove compacted history.
+//! Model `pins`: a reader of revision 1 and the copy of a move, while two replicas remove compacted history.
 //!
 //! Revisions 2 and 3 replace a key. The reader's pin reaches each replica's node in a step of its own, and any pin can break.
 //! The copy has read revision 1 and needs all later changes. Either replica may lead. The destination, which compacts too,
@@ -129,7 +129,7 @@ impl TransitionSystem for PinRules {
     }
 }
 
-/// Returns the cases of model AI.
+/// Returns the cases of model `pins`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = PinRules {
         checks_marker: true,

@@ -1,4 +1,4 @@
-//! Model AC: two followers try to take over from a source that accepts writes.
+//! Model `promotion`: two followers try to take over from a source that accepts writes.
 //!
 //! Follower 0 makes up to two attempts, and follower 1 makes one. Each attempt has its own *ticket*. A request to the
 //! source or to the catalog may take effect long after its sender has crashed, timed out or aborted.
@@ -275,7 +275,7 @@ impl TransitionSystem for PromotionRules {
     }
 }
 
-/// Returns the cases of model AC.
+/// Returns the cases of model `promotion`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let planned = PromotionRules {
         claims: true,

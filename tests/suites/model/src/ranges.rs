@@ -1,4 +1,4 @@
-//! Model I: transactions over two groups with range reads, range deletes, compares and branches. Prepare evaluates the
+//! Model `ranges`: transactions over two groups with range reads, range deletes, compares and branches. Prepare evaluates the
 //! compares of its group and takes locks: shared locks on the ranges compared or read, and exclusive locks on
 //! everything that *any* branch writes or deletes. Both kinds also cover the missing keys of a range. Decide carries
 //! the chosen branch, which is determined from all compares before any write.
@@ -476,7 +476,7 @@ const CORRECT: Ranges = Ranges {
     path_first: true,
 };
 
-/// Returns the cases of model I.
+/// Returns the cases of model `ranges`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     cases! {
         "I correct: ranges and branches": Holds, CORRECT;

@@ -1,4 +1,4 @@
-//! Model AH: a watch advances beside an undecided transaction, while the group's resolved revision stays held.
+//! Model `read_ahead`: a watch advances beside an undecided transaction, while the group's resolved revision stays held.
 //!
 //! Each branch of the transaction writes either the watched key or another one. Puts write the watched key while it is
 //! unlocked, and a third key at any time. The leader reads a page of applied changes after any revision, together with
@@ -249,7 +249,7 @@ impl TransitionSystem for ReadAheadModel {
     }
 }
 
-/// Returns the cases of model AH.
+/// Returns the cases of model `read_ahead`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     use ReadAheadRule::*;
     let without = |rule| ReadAheadModel {

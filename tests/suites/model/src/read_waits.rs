@@ -1,4 +1,4 @@
-//! Model AD: a read in a participant, while transactions keep locking its keys.
+//! Model `read_waits`: a read in a participant, while transactions keep locking its keys.
 //!
 //! Three transactions lock two keys, and commit or abort. Their clients receive the response at the decision, before the
 //! participant applies it. A compaction may pass the read. The response must contain exactly the changes up to its
@@ -213,7 +213,7 @@ impl TransitionSystem for ReadWaits {
     }
 }
 
-/// Returns the cases of model AD.
+/// Returns the cases of model `read_waits`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let listing = ReadWaits {
         kind: WaitingReadKind::Listing,

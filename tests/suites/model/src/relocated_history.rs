@@ -1,7 +1,7 @@
-//! Model Q2: new routing rules relocate a deleted key whose history is compacted, while a watch starts or resumes at any
+//! Model `relocated_history`: new routing rules relocate a deleted key whose history is compacted, while a watch starts or resumes at any
 //! revision. A compaction may reach any subset of the groups. A change of the rules may also concern only other keys.
 //!
-//! Model Q covers stale maps and the first scan. Here, a change starts with its freeze and reaches the router first.
+//! Model `routing_rules` covers stale maps and the first scan. Here, a change starts with its freeze and reaches the router first.
 
 use crate::case::Expected::*;
 use crate::case::{ModelCase, cases};
@@ -217,7 +217,7 @@ impl TransitionSystem for RelocatedHistory {
     }
 }
 
-/// Returns the cases of model Q2.
+/// Returns the cases of model `relocated_history`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let skips = "a watch skips an event";
     cases! {

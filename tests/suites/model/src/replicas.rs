@@ -1,4 +1,4 @@
-//! Model P: a group of A, B and C replaces C with D. The model is a small Raft with joint consensus, log entries,
+//! Model `replicas`: a group of A, B and C replaces C with D. The model is a small Raft with joint consensus, log entries,
 //! elections, and a deposed leader that still believes that it leads. C is wiped once the group confirms its removal,
 //! and its node may restart with a stale map that still lists C.
 //!
@@ -320,7 +320,7 @@ impl TransitionSystem for Replicas {
     }
 }
 
-/// Returns the cases of model P.
+/// Returns the cases of model `replicas`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let lost = "a committed entry is lost";
     cases! {

@@ -1,4 +1,4 @@
-//! Model H: request deduplication with a floor, and a home vnode that moves between two groups. Each request carries a
+//! Model `requests`: request deduplication with a floor, and a home vnode that moves between two groups. Each request carries a
 //! stamp, which is the revision that was current when it was first sent. A group evicts only the entries stamped below
 //! its floor, and rejects requests stamped below it.
 //!
@@ -321,7 +321,7 @@ impl TransitionSystem for Requests {
     }
 }
 
-/// Returns the cases of model H.
+/// Returns the cases of model `requests`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     cases! {
         "H correct: a floor and a move": Holds, CORRECT;

@@ -1,8 +1,8 @@
-//! Model N2: the copy of a move resumes at the destination's checkpoint, after each of two leader changes.
+//! Model `resumed_copy`: the copy of a move resumes at the destination's checkpoint, after each of two leader changes.
 //!
 //! Revisions 1 and 2 create the keys a and b, revision 3 deletes a, and revision 4 replaces b. Revision 3 is a cross-group
 //! transaction that commits last, and b has a lease. A new leader may lag, and each replica removes compacted history on
-//! its own. A part has one record, and arrives in one step together with its checkpoint: model N covers the fencing.
+//! its own. A part has one record, and arrives in one step together with its checkpoint: model `moves` covers the fencing.
 
 use crate::case::Expected::{Fails, Holds};
 use crate::case::{ModelCase, cases};
@@ -273,7 +273,7 @@ impl TransitionSystem for ResumedCopy {
     }
 }
 
-/// Returns the cases of model N2.
+/// Returns the cases of model `resumed_copy`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     use CopyRule::*;
     let without = |rule| ResumedCopy {

@@ -1,8 +1,8 @@
-//! Model M: the revocation of a lease whose keys are in two groups, without a dedicated cross-group protocol. The steps
+//! Model `revoke`: the revocation of a lease whose keys are in two groups, without a dedicated cross-group protocol. The steps
 //! are *begin* in the home group, *close* in each registered group, ordinary guarded deletes of the attached keys, and
 //! *end* in the home group.
 //!
-//! Model E covers time, keepalives and checkpoints, so here a revocation may start at any moment. A group consists of
+//! Model `lease` covers time, keepalives and checkpoints, so here a revocation may start at any moment. A group consists of
 //! its state and all messages ever sent to it. Each message may arrive at any time, repeatedly, and even from a deposed
 //! driver, which also covers proposals in flight during a leader change. Each group has one key, which other clients
 //! may overwrite. After the lease ends, its id is granted again as a new incarnation.
@@ -463,7 +463,7 @@ const SEEN: &str = "a key of an ended lease is visible";
 const APPEARS: &str = "a key is attached to an ended lease";
 const DELETED: &str = "a key that is not attached to the lease is deleted";
 
-/// Returns the cases of model M.
+/// Returns the cases of model `revoke`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let once = Revoke {
         again: false,

@@ -1,4 +1,4 @@
-//! Model P, the catalog's part: the rollback of a removal, and the retirement of a group that has not started.
+//! Model `replicas`, the catalog's part: the rollback of a removal, and the retirement of a group that has not started.
 //!
 //! Raft is reduced to its outcome: only the current leader changes the membership. A deposed leader keeps its old view, maps
 //! arrive late, and so do reports to the catalog.
@@ -192,7 +192,7 @@ impl TransitionSystem for GroupDiscard {
     }
 }
 
-/// Returns the cases of this part of model P.
+/// Returns the cases of this part of model `replicas`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let rollback = RemovalRollback {
         confirms: true,

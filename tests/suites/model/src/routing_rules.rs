@@ -1,4 +1,4 @@
-//! Model Q: new routing rules take effect while a client writes and reads a key that they relocate. One group owns the
+//! Model `routing_rules`: new routing rules take effect while a client writes and reads a key that they relocate. One group owns the
 //! key under the old rules, and the other under the new ones. The catalog switches the rules back and forth, and
 //! leaders and routers may have stale maps.
 
@@ -266,7 +266,7 @@ impl TransitionSystem for RoutingRules {
     }
 }
 
-/// Returns the cases of model Q.
+/// Returns the cases of model `routing_rules`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let lost = "a written key is not found";
     cases! {

@@ -1,4 +1,4 @@
-//! Model R: a coordinator that decides without a Prepare of its own. All participants prepare first. A single entry in
+//! Model `settle`: a coordinator that decides without a Prepare of its own. All participants prepare first. A single entry in
 //! the coordinator's log then checks its keys, executes its part and records the decision. Until that entry, the
 //! coordinator's log has no trace of the attempt, which exists only as a driver in the leader's memory.
 //!
@@ -297,7 +297,7 @@ impl TransitionSystem for Settle {
     }
 }
 
-/// Returns the cases of model R.
+/// Returns the cases of model `settle`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     cases! {
         "R the coordinator decides without a Prepare of its own": Holds, CORRECT;

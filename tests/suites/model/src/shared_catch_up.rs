@@ -1,4 +1,4 @@
-//! Model AF: two watches of different keys share the history reads of one lane, while their follower advances.
+//! Model `shared_catch_up`: two watches of different keys share the history reads of one lane, while their follower advances.
 //!
 //! A watch opens at any revision. A read starts at any waiting watch, and its page ends at any revision. Meanwhile, the
 //! follower keeps the watch's live events in a backlog, which may overflow. A consumer's queue may be full at any time.
@@ -229,7 +229,7 @@ impl TransitionSystem for SharedCatchUp {
     }
 }
 
-/// Returns the cases of model AF.
+/// Returns the cases of model `shared_catch_up`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     use CatchUpRule::*;
     let without = |rule| SharedCatchUp {

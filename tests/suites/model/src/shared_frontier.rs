@@ -1,4 +1,4 @@
-//! Model AG: a merger of two groups takes the positions of its synced inputs from a frontier that it shares with others.
+//! Model `shared_frontier`: a merger of two groups takes the positions of its synced inputs from a frontier that it shares with others.
 //!
 //! Followers report their positions to the frontier's task, which runs the rounds and queues the minimum for the merger.
 //! Other mergers raise the target at any time. The input of group 0 is added late, catches up, is demoted, and may move.
@@ -269,7 +269,7 @@ impl TransitionSystem for FrontierModel {
     }
 }
 
-/// Returns the cases of model AG.
+/// Returns the cases of model `shared_frontier`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     use FrontierRule::*;
     let without = |rule| FrontierModel {

@@ -1,6 +1,6 @@
-//! Model AE: the lineages of three clusters. Cluster 0 starts as the primary, 1 follows it, and 2 follows either of them.
+//! Model `timelines`: the lineages of three clusters. Cluster 0 starts as the primary, 1 follows it, and 2 follows either of them.
 //! An operator promotes, forces, restores, changes sources and discards copies. A stream of changes runs ahead of the polls
-//! that copy the lineage, and a hand-over may be repeated or arrive late. Model AC has the steps of one promotion.
+//! that copy the lineage, and a hand-over may be repeated or arrive late. Model `promotion` has the steps of one promotion.
 
 use crate::case::Expected::{Fails, Holds, HoldsSlow};
 use crate::case::{ModelCase, cases};

@@ -1,4 +1,4 @@
-//! Model X: a participant applies Prepare and Commit without revisions of their own.
+//! Model `unnumbered_steps`: a participant applies Prepare and Commit without revisions of their own.
 //!
 //! One transaction writes a key in the participant, and a delayed duplicate of its Prepare and Commit may arrive at any
 //! time. A single write to that key and a snapshot read of it run concurrently. The key's revisions must increase, and the
@@ -118,7 +118,7 @@ impl TransitionSystem for UnnumberedSteps {
     }
 }
 
-/// Returns the cases of model X.
+/// Returns the cases of model `unnumbered_steps`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let correct = UnnumberedSteps {
         waits_for_vote: true,

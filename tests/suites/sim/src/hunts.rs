@@ -101,7 +101,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
         planted::LOST_TAIL_ACCEPTED,
         "tests/tests/faults/corruption.rs",
     ),
-    (planted::CONTENT_NOT_FENCED, "model N"),
+    (planted::CONTENT_NOT_FENCED, "model `moves`"),
     (
         planted::ZNODE_VERSION_OVERFLOWS,
         "tests/suites/state-machines",

@@ -1,4 +1,4 @@
-//! Consistency checks: the voters of a group hash their stored data at the same log index (protocols.md §9).
+//! Consistency checks: the voters of a group hash their stored data at the same log index (shard/protocols/log.md).
 //!
 //! ```text
 //!   leader's node   CAPTURE at index I ─▶ HASH … ─▶ compare ─▶ (again, if they differ) ─▶ CONCLUDE

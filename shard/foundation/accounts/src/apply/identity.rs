@@ -1,4 +1,4 @@
-//! The values that a new primary takes from the former one, so that a retry has the same ID on both (protocols.md §21).
+//! The values that a new primary takes from the former one, so that a retry has the same ID on both (router/protocols/follower-mode.md).
 
 use bytes::Bytes;
 

@@ -55,7 +55,7 @@ pub struct ClusterMetadata {
     pub lineage: Option<SavedLineage>,
 }
 
-/// The lineage of a backup's data (protocols.md §21).
+/// The lineage of a backup's data (router/protocols/follower-mode.md).
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SavedLineage {
     /// The short ID of the cluster, which is the origin of the data if `forks` is `None`.

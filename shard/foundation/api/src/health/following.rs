@@ -1,4 +1,4 @@
-//! The problems of follower mode (protocols.md §21), which follow from its stored state alone.
+//! The problems of follower mode (router/protocols/follower-mode.md), which follow from its stored state alone.
 
 use caucus_accounts::{FollowerFacts, Following, Phase};
 

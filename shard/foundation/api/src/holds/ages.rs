@@ -1,4 +1,4 @@
-//! The age of history, which survives restarts and leader changes (protocols.md §20).
+//! The age of history, which survives restarts and leader changes (placement/protocols/history-holds.md).
 //!
 //! The *retention clock* is the sum of the intervals that placement leaders have measured on their monotonic clocks. Each
 //! interval lies between two consecutive samples, so the retention clock is never faster than real time.

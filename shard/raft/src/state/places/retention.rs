@@ -1,4 +1,4 @@
-//! The data that a node must not delete (deploy/caucus/PROTOCOLS.md, "Data that is set aside").
+//! The data that a node must not delete (router/protocols/group-recovery.md, "Data that is set aside").
 //!
 //! One record lists the protected replicas and the copies that are set aside. A copy keeps its storage ids, so no data
 //! moves, and the record changes in the same batch as the replica's pointer.

@@ -1,4 +1,4 @@
-//! The cases of model K.
+//! The cases of model `feed`.
 
 use super::*;
 use crate::case::Expected::*;
@@ -8,7 +8,7 @@ const MISSES: &str = "a watch misses an event";
 const TWICE: &str = "twice or out of order";
 const BELOW: &str = "at or below a watch's progress revision";
 
-/// Returns the cases of model K.
+/// Returns the cases of model `feed`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let families = [replicas(), sessions(), watches()];
     families.into_iter().flatten().collect()

@@ -1,4 +1,4 @@
-//! Model K: the change feed that a group's replicas keep, and the follower through which one router consumes it for its
+//! Model `feed`: the change feed that a group's replicas keep, and the follower through which one router consumes it for its
 //! watches.
 //!
 //! A group is its committed log. The entries are writes of key a, b or both, and the Prepare, Commit (with its own
@@ -12,7 +12,7 @@
 //! to pages.
 //!
 //! At each step, a watch's claim to have all its events up to a revision is compared with the log. An event applied at
-//! or below a claim is also a violation. Progress notifications (marks) are atomic here, and model L covers their
+//! or below a claim is also a violation. Progress notifications (marks) are atomic here, and model `marks` covers their
 //! rules, but their interaction with catch-up is modelled in steps.
 
 use crate::checker::TransitionSystem;

@@ -1,10 +1,10 @@
-//! The cases of model E.
+//! The cases of model `lease`.
 
 use super::*;
 use crate::case::Expected::*;
 use crate::case::{ModelCase, cases};
 
-/// Returns the cases of model E.
+/// Returns the cases of model `lease`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let (d, r) = (NAIVE, CORRECT);
     let time = LeaseModel {

@@ -1,4 +1,4 @@
-//! Model E: a lease with its home group and two groups that hold its keys. It covers keepalives, checkpoints, expiry,
+//! Model `lease`: a lease with its home group and two groups that hold its keys. It covers keepalives, checkpoints, expiry,
 //! revocation, attaches, leader changes, and the move of a leased key from the first group to the second. Time is a
 //! global tick.
 

@@ -1,4 +1,4 @@
-//! The part of model AH in which a watch across two groups advances beside an undecided transaction.
+//! The part of model `read_ahead` in which a watch across two groups advances beside an undecided transaction.
 //!
 //! The transaction prepares and commits in each group separately, and may write watched keys in either. Each group's
 //! position depends only on its own locks. A quiet group passes its highest revision by a confirmation.

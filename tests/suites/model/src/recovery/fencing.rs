@@ -1,4 +1,4 @@
-//! Model S1: the placement group loses a quorum, and two of its replicas survive on nodes 0 and 1. Node 2 joins after the
+//! Model `recovery::fencing`: the placement group loses a quorum, and two of its replicas survive on nodes 0 and 1. Node 2 joins after the
 //! recovery. Each log entry raises the ceiling by one, and its revision is granted at once. The lost quorum keeps running
 //! out of reach, and may return at any time. Any node may crash between two steps.
 

@@ -1,4 +1,4 @@
-//! Model S3: a vnode moves, and the placement group or the source group loses its quorum at any point. Unless the
+//! Model `recovery::flip`: a vnode moves, and the placement group or the source group loses its quorum at any point. Unless the
 //! recovery is refused, exactly the catalog's owner serves the vnode in the end.
 
 use crate::checker::TransitionSystem;

@@ -1,4 +1,4 @@
-//! Model S4: fencing by generation. Three nodes are members, and a fourth joins through any of them. Each of two recoveries
+//! Model `recovery::generations`: fencing by generation. Three nodes are members, and a fourth joins through any of them. Each of two recoveries
 //! keeps any set of members, and may stall for ever after any step. No recovery knows the IDs of the nodes that it omits.
 //! Any two nodes may meet, and any node may crash, between two steps.
 

@@ -1,4 +1,4 @@
-//! Model S: the recovery of a group that has lost its quorum for good.
+//! Model `recovery`: the recovery of a group that has lost its quorum for good.
 //!
 //! `fencing` covers the choice of the survivor, the return of the lost quorum and the revisions. `transaction` covers a
 //! cross-group transaction in the lost part of a log, and `flip` a vnode move. `generations` covers unknown lost nodes, and
@@ -12,7 +12,7 @@ mod transaction;
 use crate::case::Expected::{Fails, Holds};
 use crate::case::{ModelCase, cases};
 
-/// Returns the cases of model S.
+/// Returns the cases of model `recovery`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let (group, txn, flip) = (fencing::CORRECT, transaction::CORRECT, flip::CORRECT);
     let (two, repeats) = (fencing::TWO_GROUPS, fencing::REPEATS);

@@ -1,4 +1,4 @@
-//! Model S2: one transaction spans group G and a healthy group H. G loses its quorum at any point, and continues from a
+//! Model `recovery::transaction`: one transaction spans group G and a healthy group H. G loses its quorum at any point, and continues from a
 //! prefix of its log, of which a shorter prefix is applied. In the end no key is locked, and the report lists the
 //! transaction exactly if only one of the groups has applied it.
 

@@ -1,4 +1,4 @@
-//! The cases of model T.
+//! The cases of model `splits`.
 
 use super::moving::RangeMove;
 use super::{
@@ -40,7 +40,7 @@ const TWO_SPLITS: SplitModel = SplitModel {
     ..MERGE
 };
 
-/// Returns the cases of model T.
+/// Returns the cases of model `splits`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let reunion = [moved(C, 1), moved(VNODE, 1)];
     cases! {

@@ -1,10 +1,10 @@
-//! Model T: the split of a directory. One vnode has a lease and three keys, which three groups exchange in two
+//! Model `splits`: the split of a directory. One vnode has a lease and three keys, which three groups exchange in two
 //! consecutive moves. Meanwhile, routers send a put and a transaction, retry both, and list the directory. Each attempt
 //! may use any cluster map that has ever existed.
 //!
 //! A set of keys is a bit mask in which the lease counts as the smallest key. A move copies its content in one pass and
-//! never fails, because model N covers passes, rollbacks and leader changes. A write receives its revision and is
-//! applied in one step, because model B covers writes in flight.
+//! never fails, because model `moves` covers passes, rollbacks and leader changes. A write receives its revision and is
+//! applied in one step, because model `store` covers writes in flight.
 
 mod cases;
 mod listing;

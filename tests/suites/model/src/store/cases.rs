@@ -29,7 +29,7 @@ fn par<const K: usize>(ops: [StoreOp; K]) -> StoreModel {
     cfg
 }
 
-/// Returns the cases of models B, C and D.
+/// Returns the cases of model `store`.
 pub(crate) fn cases() -> Vec<ModelCase> {
     let families = [
         reads(),

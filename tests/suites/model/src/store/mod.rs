@@ -1,4 +1,4 @@
-//! Models B (strict serializability, two-phase commit), C (watches) and D (vnode moves), over two groups.
+//! Model `store`: strict serializability and two-phase commit (cases B), watches (C) and vnode moves (D), over two groups.
 //!
 //! A group consists of its applied state machine, a queue of in-flight proposals that commit in order, and the leader's
 //! volatile state. A leader change discards the queue and the volatile state. A surviving prefix of the queue is

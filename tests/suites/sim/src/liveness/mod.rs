@@ -1,5 +1,5 @@
 //! The liveness phase, which ends a run. A fault strikes the healed cluster and stays, and the clients of the other hosts
-//! must be served within a bound (protocols.md §18).
+//! must be served within a bound (shard/protocols/partial-failures.md).
 //!
 //! The history checkers cannot see an outage, because any request may fail. The other final checks heal all faults first.
 
