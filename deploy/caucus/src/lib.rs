@@ -88,7 +88,7 @@ fn matches(args: impl IntoIterator<Item = OsString>) -> Result<ArgMatches, clap:
 /// Prints the release with the commit that it was built from.
 fn version() -> Result<(), Fatal> {
     let release = env!("CARGO_PKG_VERSION");
-    let level = caucus_server::FORMAT_LEVEL;
+    let level = caucus_server::FormatLevel::LATEST.number();
     let mut text = format!("release: {release}\ncommit: {COMMIT}\nformat level: {level}\n");
     if IS_DEVELOPMENT_BUILD {
         text += "build: development, not for production\n";

@@ -6,6 +6,7 @@ mod backoff;
 mod cycles;
 mod discarded_errors;
 mod error_codes;
+mod levels;
 mod names;
 mod output;
 mod pages;

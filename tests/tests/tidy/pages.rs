@@ -1,4 +1,4 @@
-//! Documentation checks: every file, link and function that a page names exists, as does every cited section.
+//! Documentation checks: every file, link and function that a page names exists, as does every page that a comment cites.
 
 use std::collections::BTreeSet;
 
@@ -65,20 +65,6 @@ impl Site {
             .map(|path| format!("{}: {path}", page.path))
             .collect()
     }
-
-    /// Returns the sections that a file cites, as in `protocols.md §2`, and that no page has.
-    fn missing_sections(&self, source: &SourceFile) -> Vec<String> {
-        let has = |(name, number): &(&str, u32)| {
-            let named = |page: &&SourceFile| page.path.rsplit('/').next() == Some(name);
-            let mut pages = self.pages.iter().filter(named);
-            pages.any(|page| has_section(&page.text, *number))
-        };
-        let cited = citations(&source.text).into_iter();
-        let missing = cited.filter(|cited| !has(cited));
-        missing
-            .map(|(name, number)| format!("{}: {name} §{number}", source.path))
-            .collect()
-    }
 }
 
 /// Returns the link targets in a text. A match with a space is code, such as the parameters of a generic Go function.
@@ -127,39 +113,6 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns the page and number of each section that a text cites. Several numbers may follow one page name.
-fn citations(text: &str) -> Vec<(&str, u32)> {
-    let mut found = Vec::new();
-    for (at, _) in text.match_indices(".md §") {
-        let is_name = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
-        let name = text[..at]
-            .rfind(|c| !is_name(c))
-            .map_or(0, |before| before + 1);
-        let name = &text[name..at + ".md".len()];
-        let mut rest = &text[at + ".md ".len()..];
-        while let Some(after) = rest.strip_prefix('§') {
-            let digits = after
-                .find(|c: char| !c.is_ascii_digit())
-                .unwrap_or(after.len());
-            // A missing number becomes 0, which matches no section.
-            found.push((name, after[..digits].parse().unwrap_or(0)));
-            rest = &after[digits..];
-            rest = [", ", " and "]
-                .iter()
-                .find_map(|and| rest.strip_prefix(and))
-                .unwrap_or("");
-        }
-    }
-    found
-}
-
-/// Whether the text has a heading or a table row with this number.
-fn has_section(text: &str, number: u32) -> bool {
-    let (heading, row) = (format!("{number}. "), format!("| {number} |"));
-    headings(text).any(|name| name.starts_with(&heading))
-        || text.lines().any(|line| line.starts_with(&row))
-}
-
 /// Returns the rows of `| step | file | function |` tables.
 fn steps(text: &str) -> impl Iterator<Item = [&str; 3]> {
     text.lines().filter_map(|line| {
@@ -202,22 +155,24 @@ fn links_and_paths_in_pages_exist() {
     assert_none("broken links and paths", &wrong.collect::<Vec<_>>());
 }
 
-/// Comments cite sections of the documentation to justify the code.
+/// Comments cite pages by their paths to justify the code.
 #[test]
-fn cited_sections_exist() {
-    let site = Site::of_the_repository();
+fn cited_pages_exist() {
     let mut sources = sources::all();
-    // These files contain placeholder citations.
+    // The files of this check contain placeholder paths.
     sources.retain(|source| !source.path.starts_with("tests/tests/tidy/"));
-    let missing = sources
-        .iter()
-        .flat_map(|source| site.missing_sections(source));
-    assert_none(
-        "cited sections that do not exist",
-        &missing.collect::<Vec<_>>(),
-    );
-    let cited = sources.iter().map(|source| citations(&source.text).len());
-    assert!(cited.sum::<usize>() > 10, "too few citations were found");
+    sources.retain(|source| source.path.ends_with(".rs") || source.path.ends_with(".proto"));
+    let mut cited = Vec::new();
+    for source in &sources {
+        let comments = source.text.lines().filter_map(|line| line.split_once("//"));
+        let pages = comments.flat_map(|(_, comment)| paths(comment));
+        let pages = pages.filter(|path| path.ends_with(".md"));
+        cited.extend(pages.map(|page| (&source.path, page)));
+    }
+    assert!(cited.len() > 100, "too few citations were found");
+    cited.retain(|(_, page)| !sources::root().join(page).exists());
+    let missing = Vec::from_iter(cited.iter().map(|(file, page)| format!("{file}: {page}")));
+    assert_none("cited pages that do not exist", &missing);
 }
 
 /// Checks the request paths in `docs/internals/architecture.md` and the tests in `docs/internals/testing.md`.
@@ -313,7 +268,7 @@ fn read(path: &str) -> String {
 #[test]
 fn macros_in_the_protocol_rules_are_in_use() {
     let sources = sources::rust();
-    let page = read("shard/PROTOCOLS.md");
+    let page = read("docs/internals/protocols.md");
     let names: Vec<&str> = page.split('`').filter(|span| span.ends_with('!')).collect();
     assert!(!names.is_empty(), "the page names no macro");
     for name in names {
@@ -357,7 +312,7 @@ fn the_exception_to_atomicity_is_documented_with_its_limits() {
 }
 
 #[test]
-fn broken_links_paths_and_sections_are_found() {
+fn broken_links_and_paths_are_found() {
     let page = |path: &str, text: &str| SourceFile {
         path: path.to_owned(),
         text: text.to_owned(),
@@ -365,7 +320,7 @@ fn broken_links_paths_and_sections_are_found() {
     let site = Site {
         pages: vec![
             page("README.md", "[a](docs/a.md#two-words) `tests/here`"),
-            page("docs/a.md", "# A\n\n## 1. One\n## Two words\n| 7 | seven |"),
+            page("docs/a.md", "# A\n\n## Two words"),
         ],
         exists: |path| ["README.md", "docs/a.md", "tests/here"].contains(&path),
     };
@@ -383,9 +338,4 @@ fn broken_links_paths_and_sections_are_found() {
     assert_eq!(site.broken_links(&wrong), broken);
     let missing = ["docs/b.md: tests/gone", "docs/b.md: shard/x"];
     assert_eq!(site.missing_paths(&wrong), missing);
-    // The text is split so that this file contains no citation.
-    let cites = ["(a.md ", "§1, §7 and §2), b.md ", "§1"].concat();
-    let cites = page("x.rs", &cites);
-    let missing = ["x.rs: a.md §2", "x.rs: b.md §1"];
-    assert_eq!(site.missing_sections(&cites), missing);
 }

@@ -109,6 +109,7 @@ impl MeteredCluster {
             engine: Arc::new(CountingStore::new(engine.clone())),
             marks: None,
             cluster_id,
+            format_level: caucus_ring::FormatLevel::LATEST.number(),
             storage_id: format!("{id:016}").into(),
             net: self.network.clone(),
             listener: self.network.listen(&address(id)),

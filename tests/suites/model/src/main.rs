@@ -59,6 +59,14 @@ macro_rules! families {
             [$($family::cases()),*].into_iter().flatten().collect()
         }
 
+        /// Returns the cases of the family with this name, or else those whose name contains it.
+        fn select(name: &str) -> Vec<ModelCase> {
+            match name {
+                $(stringify!($family) => $family::cases(),)*
+                _ => cases().into_iter().filter(|case| case.name.contains(name)).collect(),
+            }
+        }
+
         #[cfg(test)]
         mod model_cases {
             $(#[test]
@@ -75,7 +83,7 @@ fn main() {
     let filter = std::env::args().nth(1).unwrap_or_default();
     let trace = std::env::var_os("TRACE").is_some();
     let mut wrong = 0;
-    for case in cases().iter().filter(|case| case.name.contains(&filter)) {
+    for case in &select(&filter) {
         wrong += usize::from(!case.run(case::bounds(), true, trace));
     }
     if wrong > 0 {

@@ -325,6 +325,7 @@ impl Host {
             engine,
             marks: None,
             cluster_id: identity.cluster_id.clone(),
+            format_level: caucus_ring::FormatLevel::LATEST.number(),
             storage_id: self.storage_id.clone(),
             listener: net.listen(),
             net: Arc::new(net),

@@ -36,6 +36,7 @@ impl InProcessNode {
             engine: Arc::new(MemoryEngine::new()),
             marks: None,
             cluster_id: None,
+            format_level: caucus_ring::FormatLevel::LATEST.number(),
             storage_id: vec![1_u8; 16].into(),
             net: Arc::new(SelfDialer(sender)),
             listener: Box::new(SelfListener(receiver)),
