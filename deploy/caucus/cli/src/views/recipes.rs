@@ -260,9 +260,10 @@ fn subscribe(v: &mut CommandView<'_>, event: &TopicEvent) {
     let message = match event {
         TopicEvent::Message { message } => message,
         TopicEvent::Gone(gap) => {
-            let cause = match gap.recreated {
-                Some(true) => "The topic was recreated.".to_owned(),
-                Some(false) | None => format!("Offset {} is no longer retained.", gap.from),
+            let cause = if gap.recreated {
+                "The topic was recreated.".to_owned()
+            } else {
+                format!("Offset {} is no longer retained.", gap.from)
             };
             let text = format!(
                 "{cause} The subscription continues at offset {}.",
