@@ -1,4 +1,4 @@
-"""Times rebalancing on twelve nodes in three zones, to calibrate the model behind the sizing page.
+"""Times rebalancing on twelve nodes in three zones, to calibrate the model behind the simulated durations.
 
 Six nodes with twelve groups grow to twelve nodes. One node is lost, then the rest of its zone, and then the zone returns. The
 rate limits are 1 MiB/s, so they decide the times, and not the CPU. The time of a repair starts when its nodes count as dead.

@@ -18,8 +18,8 @@ PAGE = programs.ROOT / "docs/reference/benchmarks.md"
 SECTIONS = {
     **{name: (PAGE, name) for name in ("build", "compare", "everyday", "large", "kubernetes", "latency", "scale")},
     "profiles": (programs.ROOT / "tests/bench/README.md", "compare"),
-    "partial": (programs.ROOT / "docs/operate/failures.md", "partial"),
-    "tenfold": (programs.ROOT / "docs/operate/sizing.md", "tenfold")}
+    "partial": (PAGE, "partial"),
+    "tenfold": (PAGE, "tenfold")}
 CURRENT_BUILD = "The figures come from "
 EARLIER_BUILD = "These figures come from an earlier build: "
 

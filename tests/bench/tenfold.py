@@ -110,7 +110,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--pods", type=int, default=150_000, help="the smaller size [150000]")
     cli.add_selection(parser, "--phases", PHASES)
     cli.add_settings(parser, "the nodes")
-    parser.add_argument("--write", action="store_true", help="update docs/operate/sizing.md")
+    parser.add_argument("--write", action="store_true", help="update docs/reference/benchmarks.md")
 
 
 def run(options: argparse.Namespace) -> int:

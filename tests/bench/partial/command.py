@@ -79,7 +79,7 @@ def measure(options: argparse.Namespace, directory: pathlib.Path, etcd: pathlib.
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     cli.add_selection(parser, "--parts", PARTS)
     parser.add_argument("--seconds", type=cli.positive, default=600, help="the duration of all-disks and of saturation [600]")
-    parser.add_argument("--write", action="store_true", help="update the table of the page on failures")
+    parser.add_argument("--write", action="store_true", help="update docs/reference/benchmarks.md")
 
 
 def run(options: argparse.Namespace) -> int:

@@ -1,6 +1,7 @@
 //! Measures growth, a lost node, a lost zone, a rolling restart and shrinking, for the same data in clusters of two sizes.
 //!
-//! The feature `full-size-model` selects the sizes of `docs/operate/sizing.md`. Without it, the test runs at a reduced scale.
+//! The feature `full-size-model` selects the sizes of `docs/reference/benchmarks.md`. Without it, the test runs at a reduced
+//! scale.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -54,8 +54,8 @@ fn measurements_are_reproducible() {
 }
 
 #[test]
-fn the_sizing_page_agrees_with_the_declarations() {
-    const PAGE: &str = "../../../../docs/operate/sizing.md";
+fn the_costs_page_agrees_with_the_declarations() {
+    const PAGE: &str = "COSTS.md";
     let page = read(PAGE);
     let (head, rest) = page.split_once("<!-- growth: begin -->").unwrap();
     let (found, tail) = rest.split_once("<!-- growth: end -->").unwrap();
