@@ -1,7 +1,8 @@
 """Measures the effect of rebalancing on clients. The cluster has three nodes, and stores MIB MiB of values.
 
-The part addition adds a group to three, while an open loop updates small keys at half their peak rate. It compares the p99 with
-that of a control run just before. With --baseline, the two binaries take turns at the baseline's rate, each on a new cluster.
+The part addition adds a group to three, while an open loop updates small keys at half their peak rate. It compares the p99,
+from a second before the moves until a second after them, with that of a control run just before. A second control run shows the
+lasting cost of the fourth group. With --baseline, the two binaries take turns at the baseline's rate, each on a new cluster.
 The exit code is 1 if the median round more than doubles the p99, a write fails, or the moves are slower than the baseline's.
 
 The part growth adds eight groups to four, while an open loop updates small keys at half the peak rate of a second cluster that

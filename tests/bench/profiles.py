@@ -20,7 +20,7 @@ PARTS = {
     "copies, comparisons, allocations": r"mem(move|cpy|cmp|set)|\b_?mi_|malloc|\] <?(bytes|alloc)::",
     "HTTP, HTTP/2, gRPC": r"h2::|hyper|(?<!caucus_)http::|httparse|tonic|axum",
     "protobuf": r"prost|caucus_api|caucus_etcd_wire",
-    "frontend and router": r"caucus_(frontend|access|recipes|http|etcd_server|zookeeper_server|router|client|ring)",
+    "frontend and router": r"caucus_(frontend|access|recipes|http|etcd_server|zookeeper_server|router|node_client|ring)",
     "state machine, sequencer, reads": r"caucus_shard|caucus_raft::state|quick_cache|hashbrown",
     "Raft, oracle, links": r"openraft|caucus_(raft|peer|placement)",
     "tokio and all else": r"",

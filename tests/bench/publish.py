@@ -1,7 +1,7 @@
-"""Writes generated sections of the manual.
+"""Writes the generated sections of the benchmarks page.
 
-Invariant: a section comes from the binary and the processor that the section `build` of the benchmarks page names, unless its
-first sentence names an earlier build.
+Invariant: a section comes from the binary and the processor that the section `build` names, unless its first sentence names
+another release or machine. Only the section `build` names a commit.
 """
 
 import hashlib
@@ -14,14 +14,11 @@ from lib.pyharness import machine, programs, report
 from lib.pyharness.system import Failed
 
 PAGE = programs.ROOT / "docs/reference/benchmarks.md"
-# The page and the marker of each section.
-SECTIONS = {
-    **{name: (PAGE, name) for name in ("build", "compare", "everyday", "large", "kubernetes", "latency", "scale")},
-    "profiles": (programs.ROOT / "tests/bench/README.md", "compare"),
-    "partial": (PAGE, "partial"),
-    "tenfold": (PAGE, "tenfold")}
-CURRENT_BUILD = "The figures come from "
-EARLIER_BUILD = "These figures come from an earlier build: "
+SECTIONS = ("build", "compare", "everyday", "large", "kubernetes", "latency", "scale", "partial", "tenfold")
+CURRENT_BUILD = "Unless a section names another build, its figures come from\n"
+OTHER_BUILD = "Measured with "
+# Matches the result of `build`.
+BUILD = re.compile(r"(?P<development>a development build of )?Caucus (?P<release>\S+) \(commit .*?\) on (?P<machine>.*\))")
 
 
 def sha256(program: pathlib.Path) -> str:
@@ -43,16 +40,15 @@ def build(binary: pathlib.Path) -> str:
 
 
 def content(section: str) -> str:
-    page, marker = SECTIONS[section]
-    begin, end = report.markers(marker)
-    return page.read_text("utf-8").partition(begin)[2].partition(end)[0].strip()
+    begin, end = report.markers(section)
+    return PAGE.read_text("utf-8").partition(begin)[2].partition(end)[0].strip()
 
 
 def outdated(measured_build: str) -> list[str]:
     """The sections with figures of another build that they do not name."""
     if measured_build in content("build"):
         return []
-    return [section for section in SECTIONS if content(section) and not content(section).startswith(EARLIER_BUILD)]
+    return [section for section in SECTIONS if content(section) and not content(section).startswith(OTHER_BUILD)]
 
 
 def require_same_build(measured_build: str | None) -> None:
@@ -63,11 +59,22 @@ def require_same_build(measured_build: str | None) -> None:
                      f"{measured_build}; `compare --write --new-build` labels them with their own build")
 
 
+def label(previous_build: str, measured_build: str) -> str:
+    """Names the release and the machine of the previous build, without its commit."""
+    previous, measured = BUILD.search(previous_build), BUILD.search(measured_build)
+    if not previous or not measured:
+        raise Failed(f"the section `build` of {PAGE} names no build; restore that section from git")
+    kind = previous["development"] or ("an earlier build of " if previous["release"] == measured["release"] else "release ")
+    return f"{OTHER_BUILD}{kind}{previous['release']} on {previous['machine']}."
+
+
 def label_other_builds(measured_build: str) -> None:
     """Moves the name of the previous build into each of its sections."""
-    label = EARLIER_BUILD + content("build").partition("\n")[0].removeprefix(CURRENT_BUILD)
-    for section in outdated(measured_build):
-        report.write_section(*SECTIONS[section], *([] if section == "build" else [label, content(section)]))
+    if not (sections := outdated(measured_build)):
+        return
+    sentence = label(content("build"), measured_build)
+    for section in sections:
+        report.write_section(PAGE, section, *([] if section == "build" else [sentence, content(section)]))
 
 
 def settings(changed: Sequence[str]) -> str:
@@ -78,7 +85,7 @@ def write(run: dict[str, Any], section: str, *paragraphs: str) -> None:
     """`run` is the result of `machine.hardware`, with the key `build`."""
     require_same_build(run.get("build"))
     if not content("build"):
-        report.write_section(*SECTIONS["build"], (
+        report.write_section(PAGE, "build", (
             f"{CURRENT_BUILD}{run['build']}.\nServers and clients shared those cores, {run['memory_gib']} GiB of memory "
             f"and one disk, on which a synced 4 KiB write takes {run['sync_ms_p50']:.2f} ms at the median."))
-    report.write_section(*SECTIONS[section], *filter(None, paragraphs))
+    report.write_section(PAGE, section, *filter(None, paragraphs))

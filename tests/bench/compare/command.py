@@ -2,10 +2,31 @@
 
 The benchmark builds or fetches missing binaries, starts each system as three nodes with synced logs, and applies the same load
 to each in turn with `caucus bench`. It prints the measurements and the targets that were reached. The parts everyday, large,
-kubernetes and baseline run only on request. --phases selects the phases that follow the fill in the part large.
+kubernetes and baseline run only on request. The benchmark requires Go, Java, Maven and perf.
 
-Caucus runs with default settings, and as one-group with a single data group. Each step is saved in --json, for --resume.
-The part kubernetes also continues the trials in --known. With --baseline, it includes that binary.
+Caucus runs with default settings, and as one-group with a single data group. Without --untuned, the run adds Debian's etcd and
+three variants, which no published figure uses: etcd-tuned has fewer snapshots and GOGC=400, zookeeper-tuned a heap of 1 GiB and
+fewer snapshots, and caucus-tuned one data group and huge pages.
+
+A turn is disturbed if other work exceeds 0.2 cores, including idle systems and steal time, but no kernel threads. A disturbed
+turn is repeated (--retries) unless it had errors, and the tables name the rows that remain disturbed. Each step is saved in
+--json, and --resume continues a run with the same binary and options.
+
+The part large fills the stores with pods, and --phases selects the phases after the fill. The figures have these methods:
+
+creates, updates  64 clients send conditional transactions. Updates run for 10 s, and count once three watches have them.
+pages             A first page or a count is the median of nine requests. One client reads all pages at one revision.
+writes and lists  An open loop updates 500 pods per second, in five turns with and without the lists.
+freed disk space  The space is measured 60 s after the compaction of 500 MB of overwrites.
+
+The part kubernetes tries sizes that differ by a factor of 1.15, until one passes and the next fails. It then repeats the
+smaller one, and moves down if a repetition fails. All trials count, so a system needs at least four. A trial takes about
+75 s, plus 10 s per 1,000 nodes for the preload. A failing trial ends early, so start at a size that probably fails. Automatic
+splits start about half a minute into the load, and are part of the result. The part continues the trials in --known, except
+those of a system whose binary, settings or trial duration have changed. With --baseline, it includes that binary.
+
+The part profiles runs separately, and attributes each sample of perf to the function that contains it. Inlined code therefore
+counts towards its caller.
 """
 
 import argparse
@@ -189,8 +210,6 @@ def finish_default_parts(options: argparse.Namespace, comparison: Comparison) ->
     if options.write:
         own = {label: measured for label, measured in results.items() if "latency_us" in measured}
         publish.write(run, "compare", tables.results_section(run, results), tables.disturbed(own))
-        if profiled:
-            publish.write(run, "profiles", report.markdown(profiled))
     missed = [row for row in rows if row.reached() is False]
     unknown = [row for row in rows if row.reached() is None]
     return 1 if missed or (options.write and unknown) else 0

@@ -7,10 +7,15 @@ from bench.compare import large, targets
 from bench.figures import Figure, Results, Row
 from lib.pyharness.report import markdown
 
-# Each column's title, and the label of its results.
-COLUMNS = {"etcd": "etcd-grpc", "Caucus": "caucus-grpc", "Caucus, one group": "one-group-grpc",
-           "Caucus, Rust client": "caucus-rust",
-           "warm ZooKeeper": "zookeeper", "Caucus, ZooKeeper protocol": "caucus-zookeeper"}
+# One run is too imprecise for the throughput of these workloads over gRPC, so the page gives the median of several runs.
+REPEATED_WORKLOADS = ("put", "get")
+# The title of each client, the label of its results, and its workloads.
+CLIENTS = [("gRPC", "caucus-grpc", REPEATED_WORKLOADS), ("HTTP", "caucus", ("put", "get", "lock")),
+           ("Rust client", "caucus-rust", ("put", "get"))]
+# Further loads of Caucus that are compared with ZooKeeper: the title, the label of the results, and the workload.
+BESIDE_ZOOKEEPER = [("`get`, with `zookeeper.reads = sequential`", "caucus-zookeeper-sequential", "get"),
+                    ("`get`, over HTTP", "caucus-beside-zookeeper", "get"),
+                    ("`lock`, over HTTP", "caucus-beside-zookeeper", "lock")]
 
 
 def of_one_group(results: Results) -> Results:
@@ -18,18 +23,52 @@ def of_one_group(results: Results) -> Results:
     return {label.replace("one-group", "caucus"): measured for label, measured in results.items() if "caucus" not in label}
 
 
-def systems_table(results: Results) -> list[list[str]]:
-    """Returns a table with one column per system, and one row per workload that etcd has run."""
-    def cell(label: str) -> str:
-        if not (measured := results.get(label)):
-            return "-"
-        errors = f", {measured['errors']} errors" * bool(measured["errors"])
-        return f"{measured['operations_per_s']:,.0f} ({measured['latency_us']['p99'] / 1000:,.0f}){errors}"
+def times(ratio: float | None) -> str:
+    return "-" if ratio is None else f"{ratio:.2f} ×"
 
+
+def rate_cell(results: Results, label: str) -> str:
+    """Formats the throughput, the p99 and any errors of a measurement."""
+    if not (measured := results.get(label)):
+        return "-"
+    errors = f", {measured['errors']} errors" * bool(measured["errors"])
+    return f"{measured['operations_per_s']:,.0f} ({measured['latency_us']['p99'] / 1000:,.0f}){errors}"
+
+
+def rate_row(results: Results, workload: str, baseline: str, *systems: str) -> list[str]:
+    """Returns the baseline's measurement, and then that of each system with its throughput ratio."""
+    theirs = f"{baseline}/{workload}"
+    cells = [f"`{workload}`", rate_cell(results, theirs)]
+    for ours in (f"{system}/{workload}" for system in systems):
+        cells += [rate_cell(results, ours), times(targets.throughput_ratio(results, ours, theirs))]
+    return cells
+
+
+def grpc_table(results: Results) -> list[list[str]]:
     workloads = [label.removeprefix("etcd-grpc/") for label, measured in results.items()
                  if label.startswith("etcd-grpc/") and "latency_us" in measured]
-    return [["ops/s (p99 in ms)", *COLUMNS],
-            *([f"`{workload}`", *(cell(f"{label}/{workload}") for label in COLUMNS.values())] for workload in workloads)]
+    return [["ops/s (p99 in ms)", "etcd", "Caucus", "ratio", "one group", "ratio"],
+            *(rate_row(results, workload, "etcd-grpc", "caucus-grpc", "one-group-grpc")
+              for workload in workloads if workload not in REPEATED_WORKLOADS)]
+
+
+def clients_table(results: Results) -> list[list[str]]:
+    lines = [["relative to etcd over gRPC", "throughput", "p99"]]
+    for title, label, workloads in CLIENTS:
+        for workload in workloads:
+            pair = f"{label}/{workload}", f"etcd-grpc/{workload}"
+            throughput = "[above](#puts-and-gets)" if title == "gRPC" else times(targets.throughput_ratio(results, *pair))
+            errors = results.get(pair[0], {}).get("errors")
+            lines.append([f"`{workload}`, {title}" + f", {errors} errors" * bool(errors), throughput,
+                          times(targets.p99_ratio(results, *pair))])
+    return lines
+
+
+def zookeeper_table(results: Results) -> list[list[str]]:
+    return [["ops/s (p99 in ms)", "warm ZooKeeper", "Caucus", "ratio"],
+            *(rate_row(results, workload, "zookeeper", "caucus-zookeeper") for workload in ("put", "get", "lock")),
+            *([title, "", "", times(targets.throughput_ratio(results, f"{label}/{workload}", f"zookeeper/{workload}"))]
+              for title, label, workload in BESIDE_ZOOKEEPER)]
 
 
 def disturbed(results: Results) -> str:
@@ -68,9 +107,9 @@ def target_table(rows: list[Row]) -> list[list[str]]:
     return lines + [[row.what, row.value_text(), row.bound_text(), row.verdict()] for row in rows]
 
 
-def summary_table(results: Results) -> list[list[str]]:
-    """The measured figures, without the project's targets."""
-    pairs = zip(targets.rows(results), targets.rows(of_one_group(results)), strict=True)
+def other_table(results: Results) -> list[list[str]]:
+    """The figures that no other table has, without the project's targets."""
+    pairs = zip(targets.other_rows(results), targets.other_rows(of_one_group(results)), strict=True)
     return [["figure", "default", "one group"],
             *([row.what, row.value_text(), single.value_text()] for row, single in pairs if row.value is not None)]
 
@@ -87,20 +126,21 @@ def results_section(run: dict[str, Any], results: Results) -> str:
     """The generated part of docs/reference/benchmarks.md."""
     versions = ", ".join(f"{name} {version}" for name, version in run["versions"].items())
     how = f"""\
-| | |
+| condition | value |
 | --- | --- |
 | versions | {versions} |
 | servers | three nodes on loopback, with default settings except for etcd's quota |
 | ZooKeeper's warm-up | {run["jit_warmup_s"]:g} s of its first workload, and {run["jit_warmup_s"] / 4:g} s of each other one |
-| clients | {run["clients"]} closed loops over {run["keys"]} keys with values of {run["value_bytes"]} bytes by default |
+| clients | {run["clients"]} closed loops over {run["keys"]:,} keys with values of {run["value_bytes"]} bytes by default |
 | connections | one per client for HTTP and ZooKeeper; {run["grpc_connections"]} shared by all clients for gRPC |
 | Rust client | three instances of the library, which all clients share |
 | idempotency keys | one per write over HTTP or through the Rust client, except for batches; none in the other protocols |
 | time | {run["duration_s"]} s measured after {run["warmup_s"]} s of warm-up; the median of {run["rounds"]} round(s) |
-| measured only once | leases, memory, groups and profiles |
+| measured only once | leases, memory and groups |
 | reads | linearizable in etcd and Caucus; served from the connected server's local state in ZooKeeper |"""
-    summary, measurements = markdown(summary_table(results)), markdown(systems_table(results))
-    return f"{how}\n\n### Summary\n\n{summary}\n\n### Measurements\n\n{measurements}"
+    parts = {"Over gRPC": grpc_table, "By client": clients_table, "Beside ZooKeeper": zookeeper_table,
+             "Memory, leases and batches": other_table}
+    return "\n\n".join([how, *(f"### {title}\n\n{markdown(table(results))}" for title, table in parts.items())])
 
 
 def large_figures(results: Results) -> list[Figure]:

@@ -5,6 +5,7 @@
 missed.
 """
 
+import functools
 from collections.abc import Callable
 from typing import Any
 
@@ -30,6 +31,7 @@ SCENARIOS: dict[str, tuple[str, int, list[str]]] = {
     "waiters": ("waiters", 1_000, []),
     "leases": ("leases", 100_000, []),
 }
+WATCHERS = {"watchers": "10,000 watchers of separate keys", "watchers-of-one-key": "10,000 watchers of one key"}
 
 
 # The workload, the minimum throughput ratio, and the display name.
@@ -70,67 +72,78 @@ def large_rows(rate: Lookup, p99: Lookup) -> list[Row]:
     return table
 
 
-def scenario_rows(field: Callable[..., float | None]) -> list[Row]:
-    """Watchers, waiters and leases, over gRPC."""
-    ours, theirs = "caucus-grpc", "etcd-grpc"
-    table = []
-    for name, words in (("watchers", "10,000 watchers of separate keys"),
-                        ("watchers-of-one-key", "10,000 watchers of one key")):
-        rate, p99 = (ratio(field(f"{ours}/{name}", *path), field(f"{theirs}/{name}", *path))
-                     for path in (("operations_per_s",), ("latency_us", "p99")))
-        table.append(Row(f"events to {words}", rate, 2, True, "{:.2f} ×"))
-        table.append(Row(f"p99 of events to {words}", p99, 1, False, "{:.2f} ×"))
-        memory = field(f"{ours}/{name}", "figures", "rss_bytes_a_watcher")
-        table.append(Row(f"resident bytes per watcher, with {words}", memory, 4096, False, "{:,.0f}"))
-    turns = (field(f"{system}/waiters", "operations_per_s") for system in (ours, theirs))
-    table.append(Row("lock handoffs among 1,000 waiters", ratio(*turns), 1, True, "{:.2f} ×"))
+def lookup(results: Results, name: str, *path: str) -> float | None:
+    """Returns one figure of a measurement, or None if it is missing."""
+    value: Any = results.get(name)
+    for step in path:
+        value = value.get(step) if value else None
+    figure: float | None = value
+    return figure
+
+
+def throughput_ratio(results: Results, ours: str, theirs: str) -> float | None:
+    return ratio(*(lookup(results, name, "operations_per_s") for name in (ours, theirs)))
+
+
+def p99_ratio(results: Results, ours: str, theirs: str) -> float | None:
+    return ratio(*(lookup(results, name, "latency_us", "p99") for name in (ours, theirs)))
+
+
+def rate_rows(results: Results) -> list[Row]:
+    """The throughput and the p99 of the workloads, relative to etcd or ZooKeeper."""
+    def rate(name: str) -> float | None:
+        return lookup(results, name, "operations_per_s")
+
+    def p99(name: str) -> float | None:
+        return lookup(results, name, "latency_us", "p99")
+
+    table = protocol_rows(rate, p99) + large_rows(rate, p99)
+    for name, words in WATCHERS.items():
+        pair = f"caucus-grpc/{name}", f"etcd-grpc/{name}"
+        table.append(Row(f"events to {words}", throughput_ratio(results, *pair), 2, True, "{:.2f} ×"))
+        table.append(Row(f"p99 of events to {words}", p99_ratio(results, *pair), 1, False, "{:.2f} ×"))
+    throughputs = [
+        ("lock handoffs among 1,000 waiters", "caucus-grpc/waiters", "etcd-grpc/waiters", 1),
+        ("ZooKeeper protocol: writes, vs. a warm ZooKeeper", "caucus-zookeeper/put", "zookeeper/put", 1.5),
+        ("ZooKeeper protocol: reads, vs. a warm ZooKeeper's local reads", "caucus-zookeeper/get", "zookeeper/get", 1),
+        ("ZooKeeper protocol: the same with sequential reads", "caucus-zookeeper-sequential/get", "zookeeper/get", 1.3),
+        ("ZooKeeper protocol: lock recipe, vs. a warm ZooKeeper", "caucus-zookeeper/lock", "zookeeper/lock", 1.5),
+        ("HTTP gets, vs. a warm ZooKeeper's local reads", "caucus-beside-zookeeper/get", "zookeeper/get", 1),
+        ("HTTP locks, vs. a warm ZooKeeper's lock recipe", "caucus-beside-zookeeper/lock", "zookeeper/lock", 4)]
+    for what, ours, theirs, bound in throughputs:
+        table.append(Row(what, throughput_ratio(results, ours, theirs), bound, True, "{:.2f} ×"))
+    return table
+
+
+def other_rows(results: Results) -> list[Row]:
+    """Memory, leases, batches and idle groups."""
+    field = functools.partial(lookup, results)
 
     def leases(name: str) -> float | None:
-        return field(f"{ours}/leases", "figures", name)
+        return field("caucus-grpc/leases", "figures", name)
 
+    table = []
+    for name, words in WATCHERS.items():
+        memory = field(f"caucus-grpc/{name}", "figures", "rss_bytes_a_watcher")
+        table.append(Row(f"resident bytes per watcher, with {words}", memory, 4096, False, "{:,.0f}"))
     table.append(Row("leases lost while 100,000 are kept alive", leases("leases_lost"), 0, False, "{:,.0f}"))
     memory = ratio(leases("rss_bytes_a_lease"), NODES)
     table.append(Row("resident bytes per lease and node", memory, 1024, False, "{:,.0f}"))
     table.append(Row("expiry delay of 10,000 simultaneous leases, in seconds", leases("ended_late_s"), 3, False, "{:.1f}"))
     slower = ratio(leases("write_p99_us_while_ending"), leases("write_p99_us_before"))
     table.append(Row("p99 of writes during that expiry, relative to before", slower, 2, False, "{:.2f} ×"))
-    return table
+    for name, words in (("at_rest", "when idle"), ("full", "with 100,000 keys of 256 B")):
+        sizes = (field(f"{system}/memory", f"rss_bytes_{name}") for system in ("caucus-grpc", "etcd-grpc"))
+        table.append(Row(f"memory of a node {words}", ratio(*sizes), 1, False, "{:.2f} ×"))
+    for what, name, bound in (("keys/s in batches of 100", "caucus/batch", 60_000),
+                              ("messages/s published in batches of 100", "caucus/publish", 50_000)):
+        table.append(Row(what, field(name, "operations_per_s"), bound, True, "{:,.0f}"))
+    return table + group_rows(field)
 
 
 def rows(results: Results) -> list[Row]:
     """All targets, in the order of the table."""
-
-    def field(name: str, *path: str) -> float | None:
-        value: Any = results.get(name)
-        for step in path:
-            value = value.get(step) if value else None
-        figure: float | None = value
-        return figure
-
-    def rate(name: str) -> float | None:
-        return field(name, "operations_per_s")
-
-    def p99(name: str) -> float | None:
-        return field(name, "latency_us", "p99")
-
-    def times(what: str, over: str, under: str, bound: float) -> Row:
-        return Row(what, ratio(rate(over), rate(under)), bound, True, "{:.2f} ×")
-
-    table = protocol_rows(rate, p99) + large_rows(rate, p99)
-    table += scenario_rows(field)
-    for name, words in (("at_rest", "when idle"), ("full", "with 100,000 keys of 256 B")):
-        sizes = (field(f"{system}/memory", f"rss_bytes_{name}") for system in ("caucus-grpc", "etcd-grpc"))
-        table.append(Row(f"memory of a node {words}", ratio(*sizes), 1, False, "{:.2f} ×"))
-    ours, http = "caucus-zookeeper", "caucus-beside-zookeeper"
-    table.append(times("ZooKeeper protocol: writes, vs. a warm ZooKeeper", f"{ours}/put", "zookeeper/put", 1.5))
-    table.append(times("ZooKeeper protocol: reads, vs. a warm ZooKeeper's local reads", f"{ours}/get", "zookeeper/get", 1))
-    table.append(times("ZooKeeper protocol: the same with sequential reads", f"{ours}-sequential/get", "zookeeper/get", 1.3))
-    table.append(times("ZooKeeper protocol: lock recipe, vs. a warm ZooKeeper", f"{ours}/lock", "zookeeper/lock", 1.5))
-    table.append(times("HTTP gets, vs. a warm ZooKeeper's local reads", f"{http}/get", "zookeeper/get", 1))
-    table.append(times("HTTP locks, vs. a warm ZooKeeper's lock recipe", f"{http}/lock", "zookeeper/lock", 4))
-    table.append(Row("keys/s in batches of 100", rate("caucus/batch"), 60_000, True, "{:,.0f}"))
-    table.append(Row("messages/s published in batches of 100", rate("caucus/publish"), 50_000, True, "{:,.0f}"))
-    return table + group_rows(field)
+    return rate_rows(results) + other_rows(results)
 
 
 def group_rows(field: Callable[..., float | None]) -> list[Row]:

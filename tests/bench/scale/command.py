@@ -15,9 +15,19 @@ layouts:
   routers         3 placement-only nodes, 6 shard-only nodes and 6 router-only nodes
   etcd-3, etcd-5  etcd members
 
-All selected clusters run at once and receive the load in turns. The exit code is 1 if a request fails, or if the growth from 3
-to 12 nodes, per CPU second and relative to the control, is below 3 for gets with hints, 3 for gRPC puts or 2.5 for
-gRPC gets.
+The method cpu is pessimistic, because no node is saturated and batches stay small. The method quota is optimistic, because
+throttling enlarges batches. On separate machines, the control would carry exactly four times the load of one cluster, so its
+shortfall is the error of the method. The growth relative to the control is four times the ratio of 12 to control, whose CPU
+time is the mean of its clusters' busiest nodes. Only the gets of etcd's API involve the oracle.
+
+Each node has one worker thread (GOMAXPROCS=1 for etcd). A cluster has one group per shard node, and 64 clients per serving
+node. All selected clusters run at once and receive the load in turns, because a machine's speed drifts. Each figure is a median
+over the rounds, and ratios are computed within a round. Idle clusters still exchange heartbeats, so the run reports their CPU
+usage; fewer layouts reduce it. CPU time comes from each process's CPU clock during the measured window. It excludes the
+warm-up, in which the load generator connects and learns its hints, and the flushes and compactions that follow the turn.
+
+A default run takes about five minutes. The exit code is 1 if a request fails, or if the growth from 3 to 12 nodes, per CPU
+second and relative to the control, is below 3 for gets with hints, 3 for gRPC puts or 2.5 for gRPC gets.
 """
 
 import argparse

@@ -7,8 +7,18 @@ parts:
   moves              failed requests, pauses and watch lag while a directory is repeatedly split, merged and moved
   saturated          the time until a directory is split while 512 clients write to it as fast as they can
 
-Each part starts a new cluster. The first three end when the share is stable within its bound, or after --limit seconds.
-The exit code is 1 if a figure misses its bound or a part fails.
+Each part starts a new cluster. The exit code is 1 if a figure misses its bound or a part fails.
+
+A share comes from the nodes' load reports (`caucus top`), and its bound is 30 %. Its part ends when four successive samples,
+taken five seconds apart, are within the bound, or after --limit seconds. The clock of the Kubernetes parts starts after the
+preload. The part saturated needs four ranges within that limit, and no failed probe.
+
+In the part moves, a cycle splits the directory over all groups, merges it, and moves its whole vnode to the next group, one
+move at a time. Each of the six ranges has a probe that waits 10 ms between its writes. A pause is the time from a probe's last
+response from the old group to its first response from the new one, so it includes those 10 ms. Watch lag is the time from the
+start of a probe's write to its event; the node filters out all other events. No request may fail, the p99 of over 100 pauses
+may be 100 ms, and the watch lag 300 ms. Informational rows show the freeze itself, from `caucus_shard_move_still_seconds`, and
+the longest request of any probe during a move, which also reflects the copy and the flushes that it causes.
 """
 
 import argparse

@@ -5,7 +5,19 @@ maintenance  during a rolling restart and a vnode move, 99 of 100 events arrive 
 grpc         the rows of watchers in `compare` reach 0.95 of the throughput of --baseline, with no more memory per watcher
 http         an HTTP watcher and its connection take no more memory than in --baseline
 
-docs/reference/benchmarks.md describes the method.
+In the part resume, one node with one group stores the unrelated values, of 32 bytes, in transactions of 100, and then one
+change per watched key. All watches resume from before those writes. The server's CPU time counts until all events have arrived
+and the server is idle.
+
+In the part maintenance, three nodes without automatic rebalancing take --rate puts per second to the watched keys, which share
+a vnode. Each node restarts after SIGTERM, and then the vnode moves. The load continues for --pause seconds after each step.
+
+Both parts use etcd's gRPC API, with 1,000 watches per stream. A disconnected watch resumes on another node from its last event,
+without progress notifications. An event's delay starts at the scheduled time of its put, or at the first reconnection between
+the put and the delivery. The keys' versions reveal lost and repeated events.
+
+The parts grpc and http report the median of alternating turns, each on new nodes. Single turns of grpc vary by 15 % or more.
+In the part http, each watcher holds an idle HTTP/1.1 connection.
 """
 
 import argparse
