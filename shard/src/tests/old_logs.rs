@@ -175,6 +175,9 @@ async fn a_request_cannot_carry_decide() {
 async fn the_retry_of_an_old_transaction_gets_its_results_until_a_compaction() {
     let cluster = TestShardCluster::one().await;
     let key = cluster.key(1, 0);
+    // The state before the first revision needs no history.
+    let put = cluster.old_put(&key, "0".into());
+    cluster.apply_old_write(1, put).await;
     let txn = Txn {
         then: vec![add(&key, 1)],
         ..Txn::default()
