@@ -1,4 +1,4 @@
-"""Failover and retries across the endpoints of a cluster: the section "Client failover" in `docs/use/retries.md`."""
+"""Failover and retries across the endpoints of a cluster: the section "Failover" in `docs/reference/clients.md`."""
 
 import asyncio
 import logging
