@@ -40,7 +40,7 @@ fn describe(error: &serde_json::Error, path: &Path) -> String {
         return whole;
     };
     let mut segments: Vec<&Segment> = path.iter().collect();
-    if message.starts_with("unknown field") {
+    if message.starts_with("unknown field") || is_reserved_field_error(error) {
         // The message already names the field.
         segments.pop();
     }
