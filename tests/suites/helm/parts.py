@@ -168,12 +168,10 @@ def upgrade(release: Release) -> None:
 
     previous = unpack_previous(release)
     chart, values = previous / "deploy/helm/caucus", previous / "tests/suites/helm/values"
-    # The upgrade step of the changelog.
-    (values / "defaults.yaml").write_text(re.sub(r" +legacyFallback: .*\n", "", (chart / "values.yaml").read_text()))
+    (values / "defaults.yaml").write_text((chart / "values.yaml").read_text())
     validate(release, sorted(values.glob("*.yaml")))
     install_secure(release, chart, values)
-    # `--reuse-values` would keep the defaults that this chart has removed.
-    stored = ("upgrade", "caucus", CHART, "--wait", "--reset-then-reuse-values")
+    stored = ("upgrade", "caucus", CHART, "--wait", "--reuse-values")
     release.run("helm", *stored)
     settle("upgrade with the stored values")
     release.run("helm", "rollback", "caucus", "1")
