@@ -23,6 +23,11 @@ const RELEASE_0_4: u32 = 12;
 const RELEASE_0_5: u32 = 13;
 const RELEASE_0_6: u32 = 14;
 
+/// Whether the command that raises the catalog to a level has the encoding of the first releases.
+pub(super) fn is_early_level(level: u32) -> bool {
+    level <= RELEASE_0_6
+}
+
 /// The rules under which the catalog applies an entry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplayRules {

@@ -1,4 +1,4 @@
-//! Heartbeats for blocking requests: the section "Heartbeats" in `docs/use/http-api.md`.
+//! Heartbeats for blocking requests: the section "Heartbeats" in `docs/reference/clients.md`.
 //!
 //! HTTP/1.1 has no ping, and proxies drop informational responses. A slow response therefore travels in the body of an
 //! *envelope*, after one newline for each interval of the wait. Dropping the body cancels the handler, so a disconnect does too.

@@ -18,7 +18,7 @@
 //! ```
 //!
 //! The client uses `/v1` over HTTP. It retries transient failures until its timeout passes, and leaves a node that is down,
-//! frozen or isolated within 10 s, by the rules under "Client failover" in `docs/use/retries.md`.
+//! frozen or isolated within 10 s, by the rules under "Failover" in `docs/reference/clients.md`.
 //!
 //! A lease's TTL counts from when the keepalive was *sent*, so a guard reports
 //! its loss before another client can acquire the lock, provided that the clocks run at the same rate. The TTL

@@ -118,7 +118,6 @@ impl ResumingStream {
             }
         };
         while let Some(line) = lines.next_line().await? {
-            // Some nodes accept text as JSON without validating its encoding.
             let head = serde_json::from_str::<MessageHead>(&String::from_utf8_lossy(&line));
             // Such a line is truncated or not from Caucus.
             let head =

@@ -96,6 +96,7 @@ pub use engine_view::EngineView;
 pub use key_counts::KeyCounts;
 pub use machine::moves::{MoveStep, copy_checkpoint, last_left};
 pub use machine::offline::VnodeHolding;
+pub use machine::replay::indexes_cross_group_transactions;
 pub use machine::{GroupState, NO_REVISION, layout, rules};
 pub use moving_keys::MovingKeys;
 pub use prepared::{PreparedTxns, WriteKeys};

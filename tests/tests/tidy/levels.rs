@@ -10,15 +10,19 @@ const REPLAY_RULES: [&str; 2] = [
     "shard/state/src/machine/replay.rs",
 ];
 
-/// The files that keep older clusters from serving, or read their directories. Elsewhere, a check of the floor is always true.
-const FLOOR_CHECKS: [&str; 7] = [
+/// The files that keep older clusters from serving. Elsewhere, a check of the floor is always true.
+const FLOOR_CHECKS: [&str; 11] = [
+    "deploy/caucus/cli/src/hook/pre_upgrade.rs",
     "deploy/caucus/doctor/src/cluster.rs",
     "deploy/caucus/node/src/floor.rs",
     "deploy/caucus/node/src/running/provisional.rs",
-    "deploy/caucus/recover/src/plan.rs",
+    "deploy/caucus/server/src/identity.rs",
+    "placement/src/controller.rs",
+    "placement/src/floor.rs",
+    "placement/src/requests.rs",
+    "router/follow/src/standby/mod.rs",
     "router/node-client/src/maps.rs",
     "shard/foundation/ring/src/format_level.rs",
-    "placement/src/controller.rs",
 ];
 
 /// Whether a line of code or prose gives a format level below the floor, as in `level >= 12`, `has_level_13` or "format level 7".

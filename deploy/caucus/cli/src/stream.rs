@@ -50,7 +50,6 @@ impl Message {
         if let Some(message) = std::str::from_utf8(line).ok().and_then(Message::of) {
             return Ok(message);
         }
-        // Some nodes accept text as JSON without validating its encoding.
         let shown = Message::of(&String::from_utf8_lossy(line));
         let message = shown.ok_or_else(|| Fatal::failed("the response is not a message stream"))?;
         let revision = message.revision;

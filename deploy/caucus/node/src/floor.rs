@@ -6,10 +6,16 @@
 
 use std::time::Duration;
 
+use caucus_api::placement::FollowMap;
+use caucus_api::{PlacementRequestBody, PlacementResponseBody};
+use caucus_node_client::{PlacementClient, PlacementError};
 use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_sync::Mutex;
-use tokio::time::Instant;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep_until};
 
+/// The time for which a replica without a map waits for its first one.
+const MAP_WAIT: Duration = Duration::from_millis(200);
 /// The interval between two warnings.
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
@@ -18,12 +24,51 @@ pub(crate) fn admits_previous_release(level: u32) -> bool {
     level == FormatLevel::FLOOR.number()
 }
 
-/// Returns the level of an encoded map, if a new node must not join its cluster. A new cluster has no groups until it has raised
-/// its level.
-pub(crate) fn level_to_avoid(map: &[u8]) -> Option<u32> {
-    let map = ClusterMap::decode(map).ok()?;
-    let is_old = !map.groups().is_empty() && !map.pending().supports(FormatLevel::FLOOR);
-    is_old.then(|| map.pending().level)
+/// Checks that a new node may join its cluster, because a leader of an earlier release would accept it at any level.
+///
+/// # Errors
+///
+/// No replica has a suitable map. For a cluster below the floor, the function logs the remedies and waits until `deadline`.
+pub(crate) async fn check_cluster(
+    client: &PlacementClient,
+    warning: &Warning,
+    deadline: Instant,
+) -> Result<(), PlacementError> {
+    let request = PlacementRequestBody::FollowMap(FollowMap {
+        wait_ms: MAP_WAIT.as_millis() as u32,
+        ..FollowMap::default()
+    });
+    let mut newest = map_of(client.call(request.clone(), deadline).await?);
+    if !newest.as_ref().is_some_and(is_joinable) {
+        // That replica may be empty, or the only one that has missed the upgrade.
+        let addrs = client.addrs();
+        let limit = deadline.saturating_duration_since(Instant::now()).min(2 * MAP_WAIT);
+        let calls = addrs.iter().map(|addr| client.call_replica(addr, request.clone(), limit));
+        let maps = join_all(calls).await.into_iter().flatten().filter_map(map_of);
+        newest = maps.chain(newest).max_by_key(ClusterMap::epoch);
+    }
+    let last = match newest {
+        Some(map) if is_joinable(&map) => return Ok(()),
+        Some(map) => {
+            warning.log(map.pending().level);
+            sleep_until(deadline).await;
+            format!("the cluster is at format level {}", map.pending().level)
+        }
+        None => "the cluster has no map yet".to_owned(),
+    };
+    Err(PlacementError::Unavailable { last })
+}
+
+fn map_of(response: PlacementResponseBody) -> Option<ClusterMap> {
+    match response {
+        PlacementResponseBody::Map(map) if !map.map.is_empty() => ClusterMap::decode(&map.map).ok(),
+        _ => None,
+    }
+}
+
+/// A new cluster has no groups until it has raised its level.
+fn is_joinable(map: &ClusterMap) -> bool {
+    map.groups().is_empty() || map.pending().supports(FormatLevel::FLOOR)
 }
 
 /// Explains why a node cannot register.
@@ -42,9 +87,9 @@ impl Warning {
         }
         *logged = Some(Instant::now());
         tracing::warn!(
-            "the cluster is at format level {level}, and a rolling upgrade requires level {floor}; this node waits until a \
-             majority of the placement group runs this release, which raises the level irreversibly. Either stop all nodes and \
-             start them with this release, or upgrade all nodes to release {} and run `caucus cluster upgrade` first",
+            "the cluster was last seen at format level {level}, and a rolling upgrade requires level {floor}; this node \
+             waits until a majority of the placement group runs this release, which raises the level irreversibly. Either start \
+             all nodes with this release, or run release {} on all nodes and finalize with `caucus cluster upgrade` first",
             FormatLevel::FLOOR.release()
         );
     }

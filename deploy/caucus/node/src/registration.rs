@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::placement::{FollowMap, Register, Registered};
+use caucus_api::placement::{Register, Registered};
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_node_client::{PlacementClient, PlacementError};
 use caucus_peer::Peers;
@@ -102,22 +102,14 @@ impl Registration {
         accepted.unwrap_or_else(|| self.requested.load(Ordering::Relaxed))
     }
 
-    /// Sends the request. A new node first checks the cluster's format level, because an earlier release would accept it.
+    /// Sends the request. A new node first checks the cluster's format level.
     async fn send(
         &self,
         node: u32,
         deadline: Instant,
     ) -> Result<PlacementResponseBody, PlacementError> {
         if self.stored_level.is_none() {
-            let request = PlacementRequestBody::FollowMap(FollowMap::default());
-            if let PlacementResponseBody::Map(map) = self.client.call(request, deadline).await?
-                && let Some(level) = floor::level_to_avoid(&map.map)
-            {
-                self.floor_warning.log(level);
-                tokio::time::sleep_until(deadline).await;
-                let last = format!("the cluster is at format level {level}");
-                return Err(PlacementError::Unavailable { last });
-            }
+            floor::check_cluster(&self.client, &self.floor_warning, deadline).await?;
         }
         let request = PlacementRequestBody::Register(Register {
             node,

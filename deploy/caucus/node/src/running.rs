@@ -10,7 +10,7 @@ use caucus_api::Groups;
 use caucus_node_client::{LinksOptions, Maps, NodeLinks};
 use caucus_peer::{Listener, ServerOptions};
 use caucus_raft::Host;
-use caucus_ring::NodeId;
+use caucus_ring::{ClusterMap, NodeId};
 use caucus_router::Router;
 use caucus_shard::{Server, Shard, ShardParts};
 use caucus_sync::watch;
@@ -225,6 +225,12 @@ impl RunningNode {
             peers: self.context.peers.clone(),
             book: self.context.book.clone(),
         }
+    }
+
+    /// Subscribes to the map of the local placement replica, which can be ahead of the map that the node has received.
+    pub fn placement_map(&self) -> Option<watch::Receiver<Option<Arc<ClusterMap>>>> {
+        let own = self.context.own.now();
+        own.as_ref().map(|placement| placement.view().watch_map())
     }
 
     /// Returns the source of the node's gauges.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use caucus_engine::{Engine, Error};
-use caucus_ring::{ClusterMap, FormatLevel};
+use caucus_ring::ClusterMap;
 use caucus_state::VnodeHolding;
 use caucus_state::changes::removed_through;
 
@@ -225,7 +225,7 @@ impl OfflineRecovery {
     /// Earlier releases record cross-group transactions only in the Raft log, which may have been purged.
     fn warn_of_unrecorded_transactions(&mut self) {
         let map = self.map();
-        if map.is_some_and(|map| map.pending().supports(FormatLevel::FLOOR)) {
+        if map.is_some_and(|map| caucus_state::indexes_cross_group_transactions(map.pending().level)) {
             return;
         }
         let purged = self

@@ -210,7 +210,10 @@ impl DataDir {
                 expected: cluster_id,
             });
         }
+        // A new node joins no cluster below the floor. With a lower level, it could not restart beside the previous release.
+        let joined = (!has_registered).then_some(FormatLevel::FLOOR.number());
         self.replace(DataDirIdentity {
+            format: self.identity.format.max(joined.unwrap_or_default()),
             node: Some(node),
             cluster_id: Some(cluster_id),
             ..self.identity.clone()

@@ -122,6 +122,8 @@ fn level_2_commands() {
     };
     for (command, expected) in [
         (Command::RaiseLevel(2), "900102"),
+        (Command::RaiseLevel(14), "90010e"),
+        (Command::RaiseLevel(15), "a0020f"),
         (Command::ChangeReplicas(moved), "4a06080110041802"),
         (Command::UndoReplicas(id), "9a010408011007"),
         (Command::EndReplicas(id), "a2010408011007"),
@@ -209,4 +211,10 @@ fn corrupt_catalog_fails_to_decode() {
         Err(DecodeError::Broken(_))
     ));
     assert!(Command::decode(&[]).is_err());
+}
+
+#[test]
+fn a_raise_to_an_unknown_level_stops_the_replica() {
+    let unknown = Command::RaiseLevel(caucus_ring::FormatLevel::LATEST.number() + 1);
+    assert!(Command::decode(&unknown.encode()).is_err());
 }

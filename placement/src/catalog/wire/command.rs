@@ -3,10 +3,10 @@
 use caucus_accounts::ChangeEnvelope;
 use caucus_api::holds::HoldRequest;
 use caucus_api::placement::{ReserveStop, TimeMark};
-use caucus_ring::{Epoch, GroupId, Node, NodeId, Revision, VnodeSet, wire};
+use caucus_ring::{Epoch, FormatLevel, GroupId, Node, NodeId, Revision, VnodeSet, wire};
 use prost::{Message, Oneof};
 
-use super::super::replay::INITIAL_LEVEL;
+use super::super::replay::{INITIAL_LEVEL, is_early_level};
 use super::super::{
     ChangeId, ChangeReplicas, Command, GroupRecord, InitCluster, MoveStep, NodeChange, Plan,
     RegisterNode, RetireGroup, RulesStep, ScaleGroups, SetRules,
@@ -20,7 +20,7 @@ use super::{ClusterSettings, DecodeError, all, plans, storage};
 struct CommandEnvelope {
     #[prost(
         oneof = "Verb",
-        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 50, 60, 65"
+        tags = "1, 2, 3, 4, 5, 6, 8, 9, 10, 11, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 50, 60, 65"
     )]
     verb: Option<Verb>,
     // Reserved: 7, 12 to 15, 17 compaction. Also reserved: 100 principal and 101 auth_version, for permission checks in
@@ -53,8 +53,12 @@ enum Verb {
     StepMove(MoveStepArgs),
     #[prost(message, tag = "16")]
     StepRules(StepOfRules),
-    /// The level.
+    /// A level of release 0.6.0 or earlier. Those releases refuse a higher one and continue, so their replica would diverge.
     #[prost(uint32, tag = "18")]
+    RaiseEarlyLevel(u32),
+    /// A later level. A replica whose release lacks the level stops at this entry, even if its node has not yet recorded the
+    /// level in its data directory.
+    #[prost(uint32, tag = "36")]
     RaiseLevel(u32),
     #[prost(message, tag = "60")]
     MarkTimes(MarkTimesArgs),
@@ -254,6 +258,7 @@ impl Command {
                 entries: set.entries.iter().map(Into::into).collect(),
             }),
             Command::RaiseCeiling(to) => Verb::RaiseCeiling(to.0),
+            Command::RaiseLevel(to) if is_early_level(*to) => Verb::RaiseEarlyLevel(*to),
             Command::RaiseLevel(to) => Verb::RaiseLevel(*to),
             Command::MarkTimes(marks) => Verb::MarkTimes(MarkTimesArgs {
                 marks: marks.clone(),
@@ -328,7 +333,8 @@ impl Command {
                 entries: all(set.entries)?,
             }),
             Verb::RaiseCeiling(to) => Command::RaiseCeiling(Revision(to)),
-            Verb::RaiseLevel(to) => Command::RaiseLevel(to),
+            Verb::RaiseEarlyLevel(to) => Command::RaiseLevel(to),
+            Verb::RaiseLevel(to) => Command::RaiseLevel(known_level(to)?),
             Verb::ChangeReplicas(change) => Command::ChangeReplicas(ChangeReplicas {
                 group: GroupId(change.group),
                 to: named(change.to),
@@ -464,6 +470,11 @@ fn step_of_rules(version: u64, step: &RulesStep) -> StepOfRules {
         },
         RulesStep::GiveUp => encoded,
     }
+}
+
+fn known_level(level: u32) -> Result<u32, DecodeError> {
+    let is_known = level <= FormatLevel::LATEST.number();
+    is_known.then_some(level).ok_or(DecodeError::Missing("the format level"))
 }
 
 fn named(node: u32) -> Option<NodeId> {

@@ -14,7 +14,7 @@ const NAMES_TTL_MS = 10_000;
 const REASONS = {
   unreachable: 'is unreachable',
   timeout: 'did not respond in time',
-  unsupported: 'runs an older release',
+  unsupported: 'sent an invalid response',
   busy: 'is starting or overloaded',
 };
 

@@ -1,4 +1,4 @@
-//! Bounds the silence of blocking requests: the section "Heartbeats" in `docs/use/http-api.md`.
+//! Bounds the silence of blocking requests: the section "Heartbeats" in `docs/reference/clients.md`.
 //!
 //! The Python client has the same rules in `_heartbeat.py`.
 

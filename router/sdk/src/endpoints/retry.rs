@@ -1,4 +1,4 @@
-//! The retry rules of all requests, waits and streams: the section "Client failover" in `docs/use/retries.md`.
+//! The retry rules of all requests, waits and streams: the section "Failover" in `docs/reference/clients.md`.
 //!
 //! The Python client has the same rules in `_transport.py`.
 

@@ -49,7 +49,6 @@ impl InstanceWatch {
     async fn advance(&mut self) -> Result<(), Error> {
         loop {
             let (head, line) = self.stream.next_message().await?;
-            // Some nodes accept metadata without validating its encoding.
             let message = String::from_utf8_lossy(&line);
             if self.known.apply(&head.event, &message)? {
                 return Ok(());

@@ -6,7 +6,7 @@ pub mod layout;
 pub(crate) mod moves;
 pub(crate) mod offline;
 mod publish;
-mod replay;
+pub(crate) mod replay;
 mod requests;
 pub mod rules;
 mod settle;

@@ -22,10 +22,17 @@ use super::moves::MoveStep;
 use super::transact::outcome;
 use crate::verdict::{WriteRejection, WriteVerdict};
 
+/// The level from which every replica has recorded the groups of a cross-group transaction.
+const RECOVERY: u32 = 8;
 /// The level of release 0.5.0. The batches of all lower levels carry 0.
 const RELEASE_0_5: u32 = 13;
 /// The level of release 0.6.0. Level 15 has the same rules.
 const RELEASE_0_6: u32 = 14;
+
+/// Whether the change index of a cluster at this level shows its cross-group transactions. Otherwise only the Raft log does.
+pub fn indexes_cross_group_transactions(level: u32) -> bool {
+    level >= RECOVERY
+}
 
 /// The rules for the writes of one batch.
 #[derive(Debug, Clone, Copy, Default)]

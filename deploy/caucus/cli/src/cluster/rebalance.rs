@@ -108,14 +108,9 @@ async fn apply(args: &Rebalance) -> Result<(), Fatal> {
         saved.plan = reverse(&saved.plan, status.epoch, &vnodes);
         saved.json = body(&saved.plan);
     }
-    let has_replica_moves = saved.iter().any(|it| !it.plan.replicas.is_empty());
     let response = start(&endpoints, saved.as_ref(), history.as_deref()).await?;
     let applied: Applied = parsed(&response)?;
     show(response, target.output)?;
-    // Only a `StartedPlan` lacks the epoch, and it does not show the changes.
-    if has_replica_moves && applied.epoch != 0 && applied.replicas.is_empty() {
-        notice!("no replicas move: that requires an unedited plan");
-    }
     if let (Some(file), false, OutputFormat::Table) = (&args.plan, args.undo, target.output) {
         notice!(
             "to revert the plan, run `caucus rebalance apply {} --undo`",

@@ -196,8 +196,22 @@ pub(crate) async fn run(
         serving = Some(roles);
     }
     shutdown.cancel();
+    stop_node(node, serving, failure, &mut data_dir).await
+}
+
+/// Stops the node, and records the level of the catalog that the stop has flushed. The node may not have received its map.
+async fn stop_node(
+    node: RunningNode,
+    serving: Option<Serving>,
+    failure: JoinHandle<Option<NodeError>>,
+    data_dir: &mut DataDir,
+) -> Result<(), NodeError> {
     let refusal = node.take_refusal().map_err(NodeError::from);
-    refusal.and(wait_for_stop(node.stop(serving), failure).await)
+    let map = node.placement_map();
+    let stopped = refusal.and(wait_for_stop(node.stop(serving), failure).await);
+    let level = map.and_then(|map| map.borrow().as_ref().map(|map| map.pending().level));
+    let recorded = data_dir.raise(level.unwrap_or_default());
+    stopped.and(recorded.map_err(NodeError::from))
 }
 
 /// Outgoing peer connections use the listen address as their source.

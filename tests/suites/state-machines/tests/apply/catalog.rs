@@ -38,7 +38,7 @@ variants! { Command, d:
     1 SetRules(SetRules { expected_version: d.id(2).wrapping_sub(1), entries: d.list(rule) }),
     3 StepRules(d.id(2), d.variant()),
     1 RaiseCeiling(Revision(d.u64())),
-    1 RaiseLevel(d.id(16) as u32),
+    1 RaiseLevel((d.id(16) as u32).min(FormatLevel::LATEST.number())),
     2 MarkTimes(d.list(|d| TimeMark { revision: d.u64(), since_s: d.u64(), until_s: d.u64() })),
     2 ChangeReplicas(membership(d)),
     1 UndoReplicas(ChangeId { group: group(d), number: d.id(4) }),
@@ -152,7 +152,7 @@ fn setup(d: &mut StepChoices<'_>) -> Vec<Command> {
     let mut commands = vec![Command::InitCluster(init(plain))];
     commands
         .extend((0..5).map(|id| Command::RegisterNode(register(&mut StepChoices::new(&[id], 0)))));
-    let (latest, any) = (FormatLevel::LATEST.number(), d.id(12) as u32);
+    let (latest, any) = (FormatLevel::LATEST.number(), (d.id(12) as u32).min(12));
     commands.push(Command::RaiseLevel(d.pick(&[
         latest,
         latest,
