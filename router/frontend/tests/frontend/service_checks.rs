@@ -245,15 +245,23 @@ async fn the_instances_of_earlier_releases_are_checked_with_or_without_an_index_
     let system = node.frontend.as_system();
     let up = r#"{"address":"up","port":1,"ttl":6,"check":{"tcp":1,"interval":1,"timeout":1}}"#;
     let down = up.replace("up", "down");
-    for (key, value) in [
-        ("/@service/web/i/indexed", up),
-        ("/@checks/all/web\0indexed", ""),
-        ("/@service/web/i/stopped", &down),
-        ("/@service/web/h/stopped", r#"{"status":"passing"}"#),
-        ("/@service/web/i/unindexed", up),
+    let health_key = "/@service/web/h/stopped";
+    let drawn = system
+        .draw_for_key(&health_key.into(), None, deadline())
+        .await;
+    let alive = drawn.unwrap();
+    let grant = TxnBuilder::new().grant(alive, 6);
+    system.execute(grant, None, deadline()).await.unwrap();
+    for (key, value, lease) in [
+        ("/@service/web/i/indexed", up, 0),
+        ("/@checks/all/web\0indexed", "", 0),
+        ("/@service/web/i/stopped", &down, 0),
+        (health_key, r#"{"status":"passing"}"#, alive),
+        ("/@service/web/i/unindexed", up, 0),
     ] {
         let put = Put {
             value: value.to_owned().into(),
+            lease,
             ..Put::default()
         };
         let txn = TxnBuilder::new().put(&Bytes::from(key), put);
