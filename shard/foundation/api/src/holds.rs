@@ -164,18 +164,6 @@ pub enum HoldCommand {
     Tick(RetentionTick),
 }
 
-impl HoldCommand {
-    /// Whether the command requires format level 13.
-    pub fn needs_release_0_5(&self) -> bool {
-        matches!(self, HoldCommand::Skip(_) | HoldCommand::Restore(_))
-    }
-
-    /// Whether the command requires format level 14.
-    pub fn needs_release_0_6(&self) -> bool {
-        matches!(self, HoldCommand::Tick(_))
-    }
-}
-
 /// A change of the holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HoldEvent {

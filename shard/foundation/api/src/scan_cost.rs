@@ -37,7 +37,7 @@ mod tests {
     use crate::shard::{Item, Listed};
 
     #[test]
-    fn a_reply_of_an_earlier_release_costs_its_size() {
+    fn a_reply_without_a_cost_counts_with_its_size() {
         let key = vec![b'k'; 1000].into();
         let mut reply = Reply {
             body: Some(ReplyBody::Listed(Listed {

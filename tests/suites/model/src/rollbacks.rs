@@ -1,4 +1,4 @@
-//! Model `replicas`, the catalog's part: the rollback of a removal, and the retirement of a group that has not started.
+//! Model `rollbacks`, the catalog's part: the rollback of a removal, and the retirement of a group that has not started.
 //!
 //! Raft is reduced to its outcome: only the current leader changes the membership. A deposed leader keeps its old view, maps
 //! arrive late, and so do reports to the catalog.
