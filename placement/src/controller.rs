@@ -27,7 +27,7 @@ use crate::parts::{Bootstrap, PlacementParts, Voter};
 use crate::planner::{self, PlannerLimits};
 use crate::propose::{ProposalError, propose};
 use crate::reports::Reports;
-use crate::scheduler::{self, Action, Decision, Health, Hold, Policy, Proposal};
+use crate::scheduler::{self, Action, Decision, Health, Policy, Proposal, WaitReason};
 use crate::view::CatalogView;
 
 /// The polling interval. Nodes can stop reporting without a catalog change, and failed steps need a retry.
@@ -130,8 +130,8 @@ impl Controller {
             return false;
         }
         match propose(&self.group, term, &command).await {
-            Ok(answer) => {
-                tracing::info!(?answer, "controller step applied");
+            Ok(response) => {
+                tracing::info!(?response, "controller step applied");
                 rebuild::record(&command);
                 decisions
                     .iter()
@@ -191,7 +191,8 @@ pub(crate) fn oracle_target(
     health: &Health,
     responsive: &[NodeId],
 ) -> Option<NodeId> {
-    let is_due = |it: &&Decision| it.hold.is_none() && it.proposal.policy == Policy::OracleZone;
+    let is_due =
+        |it: &&Decision| it.wait_reason.is_none() && it.proposal.policy == Policy::OracleZone;
     let Action::Transfer { to, .. } = decisions.iter().find(is_due)?.proposal.action else {
         return None;
     };
@@ -259,19 +260,22 @@ pub(crate) fn next_change(
         .chain(others.map(unlimited));
     let is_checked = !planted::is(planted::REPAIR_EXCEEDS_REPLICA_LIMIT);
     let mut limits_reached = Vec::new();
-    for (command, hold) in repairs {
-        if hold.is_some() && limits_reached.contains(&hold) {
+    for (command, wait_reason) in repairs {
+        if wait_reason.is_some() && limits_reached.contains(&wait_reason) {
             continue;
         }
-        let refusal = hold.is_none().then(|| catalog.refusal(&command)).flatten();
+        let refusal = wait_reason
+            .is_none()
+            .then(|| catalog.refusal(&command))
+            .flatten();
         let refusal = refusal.filter(|_| is_checked);
-        if hold.is_none() && refusal.is_none() {
+        if wait_reason.is_none() && refusal.is_none() {
             return (Some(command), decisions);
         }
-        limits_reached.push(hold);
+        limits_reached.push(wait_reason);
         decisions.push(Decision {
             proposal: Proposal::new(Policy::Repair, "a repair or drain".to_owned(), command),
-            hold: hold.or(Some(Hold::Rejected)),
+            wait_reason: wait_reason.or(Some(WaitReason::Rejected)),
             refusal,
         });
     }

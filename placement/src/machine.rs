@@ -95,13 +95,13 @@ impl StateMachine for CatalogMachine {
             Vec::new()
         };
         let outcome = self.catalog.apply(command);
-        if outcome.answer.is_ok() && !marks.is_empty() {
+        if outcome.response.is_ok() && !marks.is_empty() {
             let rules = self.catalog.replay_rules();
             times::store(txn, META_TIMES, &mut self.view.times(), marks, rules);
         }
         self.changed |= outcome.changed;
         Ok(match wanted {
-            true => Reply::new::<ApplyResult>(outcome.answer),
+            true => Reply::new::<ApplyResult>(outcome.response),
             false => Reply::none(),
         })
     }

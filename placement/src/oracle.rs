@@ -73,7 +73,7 @@ pub(crate) type OracleCallback = Box<dyn FnOnce(Result<Granted, OracleError>) + 
 struct QueuedOracleRequest {
     wanted: OracleRequest,
     arrived: Duration,
-    answer: OracleCallback,
+    response: OracleCallback,
     _counted: GaugeGuard,
 }
 
@@ -227,11 +227,11 @@ impl Oracle {
     }
 
     /// Queues a request without blocking.
-    pub(crate) fn request_revisions(&self, wanted: OracleRequest, answer: OracleCallback) {
+    pub(crate) fn request_revisions(&self, wanted: OracleRequest, response: OracleCallback) {
         let question = QueuedOracleRequest {
             wanted,
             arrived: (self.clock)(),
-            answer,
+            response,
             _counted: GaugeGuard::new(&self.stock.meters.queued),
         };
         if let Err(refused) = self.queue.try_send(question) {
@@ -239,7 +239,7 @@ impl Oracle {
                 mpsc::error::TrySendError::Full(question) => ("its queue is full", question),
                 mpsc::error::TrySendError::Closed(question) => ("it has shut down", question),
             };
-            (question.answer)(Err(OracleError::Unavailable(format!(
+            (question.response)(Err(OracleError::Unavailable(format!(
                 "the oracle is unavailable: {reason}"
             ))));
         }
@@ -351,12 +351,12 @@ impl Rounds {
         if !self.stock.confirmed(confirmed.term) {
             return self.deny(&OracleError::NotLeader { leader: None });
         }
-        self.answer();
+        self.respond();
         self.raise();
     }
 
     /// Serves requests in arrival order, up to the first whose block exceeds the limit.
-    fn answer(&mut self) {
+    fn respond(&mut self) {
         let now = (self.clock)();
         while let Some(question) = self.waiting.pop_front() {
             let waited = now.saturating_sub(question.arrived);
@@ -365,10 +365,10 @@ impl Rounds {
             let is_following = grants.is_following();
             drop(grants);
             match granted {
-                Some(granted) => (question.answer)(Ok(granted)),
+                Some(granted) => (question.response)(Ok(granted)),
                 None if is_following => {
                     let reason = caucus_api::standby::FOLLOWS_ANOTHER_STORE.to_owned();
-                    (question.answer)(Err(OracleError::Unavailable(reason)));
+                    (question.response)(Err(OracleError::Unavailable(reason)));
                 }
                 None => return self.waiting.push_front(question),
             }
@@ -424,7 +424,7 @@ impl Rounds {
 
     fn deny(&mut self, denied: &OracleError) {
         for question in self.waiting.drain(..) {
-            (question.answer)(Err(denied.clone()));
+            (question.response)(Err(denied.clone()));
         }
     }
 }

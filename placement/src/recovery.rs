@@ -41,7 +41,7 @@ impl Placement {
             committed.map_err(|error| error.to_string())?;
         }
         let trial = (*self.view.catalog()).clone().apply(recover.clone());
-        trial.answer.map_err(|refusal| refusal.to_string())?;
+        trial.response.map_err(|refusal| refusal.to_string())?;
         let ceiling = planted::unless(planted::REVISIONS_REPEAT, forced.ceiling, 0);
         // The adopted accounts decide whether the ceiling is a follower's frontier, which this command cannot raise.
         let commands = [recover, Command::RaiseCeiling(Revision(ceiling))];

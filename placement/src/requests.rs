@@ -139,15 +139,15 @@ impl Placement {
         let Some(this) = self.me.upgrade() else {
             return reply(shut_down());
         };
-        let answer = move |result| reply(this.with_leader(response_of(this.granted(result))));
+        let respond = move |result| reply(this.with_leader(response_of(this.granted(result))));
         let confirm = |Backing { term, replica }| {
             self.group
                 .confirm_by(caucus_raft::Backing { term, replica })
         };
         let confirmed = backing.and_then(confirm);
         match confirmed.and_then(|confirmed| self.oracle.grant_at_once(wanted, confirmed)) {
-            Some(granted) => answer(Ok(granted)),
-            None => self.oracle.request_revisions(wanted, Box::new(answer)),
+            Some(granted) => respond(Ok(granted)),
+            None => self.oracle.request_revisions(wanted, Box::new(respond)),
         }
     }
 
@@ -313,8 +313,8 @@ impl Placement {
     }
 
     async fn propose(&self, command: &Command) -> Result<CommandOutput, Error> {
-        let answer = self.try_propose(command).await?;
-        answer.map_err(|refusal| failed(Code::Refused, refusal.to_string()))
+        let response = self.try_propose(command).await?;
+        response.map_err(|refusal| failed(Code::Refused, refusal.to_string()))
     }
 }
 

@@ -17,7 +17,7 @@ impl Placement {
     /// Proposes a command, and returns the catalog's rejection for the caller to handle.
     pub(crate) async fn try_propose(&self, command: &Command) -> Result<ApplyResult, Error> {
         match propose(&self.group, self.leading_term()?, command).await {
-            Ok(answer) => Ok(Ok(answer)),
+            Ok(response) => Ok(Ok(response)),
             Err(ProposalError::NotLeader { leader }) => Err(self.not_leader(leader)),
             Err(ProposalError::Unknown(reason)) => Err(unavailable(&reason)),
             // The cluster is about to be initialized, so the caller should retry.
@@ -33,8 +33,8 @@ impl Placement {
         &self,
         command: &Command,
     ) -> Result<CommandOutput, Error> {
-        let answer = self.try_propose(command).await?;
-        answer.map_err(|refusal| unavailable(&refusal.to_string()))
+        let response = self.try_propose(command).await?;
+        response.map_err(|refusal| unavailable(&refusal.to_string()))
     }
 
     /// Returns the term in which this replica believes that it leads.

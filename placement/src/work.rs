@@ -244,8 +244,13 @@ impl LoadTracker {
     pub(crate) fn record(&mut self, catalog: &Catalog, health: &Health, decisions: &[Decision]) {
         self.timers.record(catalog, health, decisions);
         self.transfers.clear();
-        for Decision { proposal, hold, .. } in decisions {
-            if let (&Action::Transfer { group, from, to }, None) = (&proposal.action, hold)
+        for Decision {
+            proposal,
+            wait_reason,
+            ..
+        } in decisions
+        {
+            if let (&Action::Transfer { group, from, to }, None) = (&proposal.action, wait_reason)
                 && group != GroupId::PLACEMENT
             {
                 let (group, to) = (group.0, to.0);

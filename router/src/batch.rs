@@ -55,7 +55,7 @@ pub enum Op {
 
 /// The result of one operation of a batch.
 #[derive(Debug, Clone, PartialEq)]
-pub enum OpAnswer {
+pub enum BatchOpResponse {
     /// The result of [`Op::Write`].
     Written(Written),
     /// The result of [`Op::Get`], or of [`Op::GetUpTo`] with its value.
@@ -66,22 +66,26 @@ pub enum OpAnswer {
 
 impl Router {
     /// Runs all operations and returns their results in request order.
-    pub async fn batch(&self, ops: Vec<Op>, deadline: Instant) -> Vec<Result<OpAnswer, Error>> {
+    pub async fn batch(
+        &self,
+        ops: Vec<Op>,
+        deadline: Instant,
+    ) -> Vec<Result<BatchOpResponse, Error>> {
         let count = ops.len();
         let ticket = self.begin(count as u64);
         let ops = prepare(ops, &ticket, self.rules_version());
         let _open = self.count_as_open(count);
         let turns = ops.iter().map(|op| op.turn + 1).max().unwrap_or(0);
-        let mut answers: Vec<Option<Result<OpAnswer, Error>>> = Vec::new();
-        answers.resize_with(count, || None);
+        let mut responses: Vec<Option<Result<BatchOpResponse, Error>>> = Vec::new();
+        responses.resize_with(count, || None);
         let mut values: HashMap<&[u8], Bytes> = HashMap::new();
         for turn in 0..turns {
             let now_due: Vec<usize> = (0..count).filter(|at| ops[*at].turn == turn).collect();
-            self.run_turn(&ops, &now_due, &ticket, deadline, &mut answers)
+            self.run_turn(&ops, &now_due, &ticket, deadline, &mut responses)
                 .await;
             for at in now_due {
                 if turn > 0
-                    && let Some(Ok(OpAnswer::Read(read))) = &mut answers[at]
+                    && let Some(Ok(BatchOpResponse::Read(read))) = &mut responses[at]
                     && let Some(record) = &mut read.record
                 {
                     share_value(
@@ -91,9 +95,9 @@ impl Router {
                 }
             }
         }
-        answers
+        responses
             .into_iter()
-            .map(|answer| answer.expect("every operation runs in exactly one round"))
+            .map(|response| response.expect("every operation runs in exactly one round"))
             .collect()
     }
 
@@ -103,14 +107,14 @@ impl Router {
         due: &'a [usize],
         ticket: &'a SequenceTicket<'a>,
         deadline: Instant,
-        answers: &'a mut [Option<Result<OpAnswer, Error>>],
+        responses: &'a mut [Option<Result<BatchOpResponse, Error>>],
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let now = Instant::now();
             if now >= deadline {
                 for &at in due {
                     let is_write = matches!(ops[at].body, RequestBody::Write(_));
-                    answers[at] = Some(Err(Retry::new(is_write, 0).expired()));
+                    responses[at] = Some(Err(Retry::new(is_write, 0).expired()));
                 }
                 return;
             }
@@ -123,11 +127,11 @@ impl Router {
                 let failed = match first {
                     Err(failed) => failed,
                     Ok((sent, mut pending)) => {
-                        let answer = self.await_attempt(&sent, &mut pending, now, deadline).await;
-                        let is_open = answer.is_err();
-                        match self.judge(&sent, answer, now) {
+                        let response = self.await_attempt(&sent, &mut pending, now, deadline).await;
+                        let is_open = response.is_err();
+                        match self.judge(&sent, response, now) {
                             Ok(reply) => {
-                                answers[at] = Some(answer_of(&ops[at], reply));
+                                responses[at] = Some(response_of(&ops[at], reply));
                                 continue;
                             }
                             Err(error) => {
@@ -148,16 +152,16 @@ impl Router {
                 let target = RouteTarget::Key(&op.key);
                 let done = self.run_target(target, &op.body, 0, retry, deadline, Some(failed));
                 let reply = done.await.map_err(RequestError::of_key);
-                let answer = match (&reply, &op.body) {
+                let response = match (&reply, &op.body) {
                     (Err(error), RequestBody::Write(encoded)) if error.is_stale_id() => {
                         self.write_with_new_id(encoded, deadline).await
                     }
-                    _ => reply.and_then(|reply| answer_of(op, reply)),
+                    _ => reply.and_then(|reply| response_of(op, reply)),
                 };
-                (at, answer)
+                (at, response)
             });
-            for (at, answer) in join_all(retried).await {
-                answers[at] = Some(answer);
+            for (at, response) in join_all(retried).await {
+                responses[at] = Some(response);
             }
         })
     }
@@ -167,9 +171,11 @@ impl Router {
         &self,
         encoded: &Bytes,
         deadline: Instant,
-    ) -> Result<OpAnswer, Error> {
+    ) -> Result<BatchOpResponse, Error> {
         let write = Write::decode(encoded.clone()).expect("the router encoded this write");
-        Ok(OpAnswer::Written(self.write(write, None, deadline).await?))
+        Ok(BatchOpResponse::Written(
+            self.write(write, None, deadline).await?,
+        ))
     }
 
     /// Sends the first attempt of each operation, grouped by node.
@@ -247,18 +253,18 @@ fn prepare(ops: Vec<Op>, ticket: &SequenceTicket<'_>, rules_version: u64) -> Vec
         .collect()
 }
 
-fn answer_of(op: &Prepared, reply: shard::Reply) -> Result<OpAnswer, Error> {
+fn response_of(op: &Prepared, reply: shard::Reply) -> Result<BatchOpResponse, Error> {
     match (&op.body, &reply.body) {
-        (RequestBody::Write(_), _) => written(reply).map(OpAnswer::Written),
+        (RequestBody::Write(_), _) => written(reply).map(BatchOpResponse::Written),
         (_, Some(ReplyBody::Found(found))) if found.omitted_bytes > 0 => {
             let value_bytes = found.omitted_bytes as usize;
-            Ok(OpAnswer::Partial(PartialRead {
+            Ok(BatchOpResponse::Partial(PartialRead {
                 key: op.key.clone(),
                 read: read(reply)?,
                 value_bytes,
             }))
         }
-        _ => read(reply).map(OpAnswer::Read),
+        _ => read(reply).map(BatchOpResponse::Read),
     }
 }
 

@@ -190,8 +190,8 @@ impl Router {
             self.run_target(target, body, 0, retry, deadline, None)
         });
         let mut failures = Vec::new();
-        for answer in join_all(requests).await {
-            match answer {
+        for response in join_all(requests).await {
+            match response {
                 Ok(_) => progress.has_advanced = true,
                 Err(RequestError::Failed(error))
                     if matches!(error.reason, Reason::Compacted { .. }) =>
@@ -240,11 +240,11 @@ impl Router {
         let table = self.serving_table(deadline).await?;
         let groups = table.groups().iter().filter(|group| group.can_serve());
         let requests = groups.map(|group| self.compacted(group.id(), below_floor));
-        let answers = timeout_at(deadline, join_all(requests)).await;
+        let responses = timeout_at(deadline, join_all(requests)).await;
         let late = |_| Error::unavailable("a data group does not respond", Outcome::Read);
         let mut revisions = Vec::new();
-        for answer in answers.map_err(late)? {
-            match answer {
+        for response in responses.map_err(late)? {
+            match response {
                 Ok(revision) => revisions.push(revision),
                 // The group has been removed, and its history has moved to the others.
                 Err(RequestError::Stale { .. }) => {}

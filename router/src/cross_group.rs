@@ -60,7 +60,7 @@ fn failure(error: Error) -> Failure {
         Reason::Compacted { revision } => Failure::Compacted { revision },
         Reason::LeaseNotFound => Failure::Invalid("lease not found".to_owned()),
         Reason::Conflict => Failure::Conflict,
-        Reason::NameTaken => Failure::NameTaken,
+        Reason::IdempotencyKeyReused => Failure::IdempotencyKeyReused,
         Reason::Invalid(why) => Failure::Invalid(why),
         Reason::Busy(what) => Failure::Busy(what),
         Reason::Unavailable(reason) | Reason::Following(reason) => {

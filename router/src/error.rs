@@ -158,7 +158,7 @@ pub enum Reason {
     },
     /// The idempotency key belongs to a different request that was already executed.
     #[error("this Idempotency-Key was already used for a different request")]
-    NameTaken,
+    IdempotencyKeyReused,
     /// The lease to attach the key to does not exist.
     #[error("lease not found")]
     LeaseNotFound,

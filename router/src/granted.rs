@@ -61,7 +61,7 @@ impl Router {
 
     /// Joins the next request to the oracle.
     pub(crate) fn query_granted(&self) -> GrantedQuery {
-        let (reply_sender, answer) = oneshot::channel();
+        let (reply_sender, response) = oneshot::channel();
         let begins = {
             let mut queue = self.queue();
             queue.waiting.push(reply_sender);
@@ -70,7 +70,7 @@ impl Router {
         if begins {
             tokio::spawn(self.clone().serve_waiters());
         }
-        GrantedQuery(answer)
+        GrantedQuery(response)
     }
 
     /// Returns the last known state of the placement group. A new term needs no dedicated request: the node learns it
@@ -100,10 +100,10 @@ impl Router {
                 waiting
             };
             let deadline = Instant::now() + self.options().timeout;
-            let answer = self.call_oracle(deadline).await;
+            let response = self.call_oracle(deadline).await;
             for waits in waiting {
                 // A dropped receiver has passed its deadline.
-                let _ = waits.send(answer.clone());
+                let _ = waits.send(response.clone());
             }
         }
     }

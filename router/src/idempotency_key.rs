@@ -73,7 +73,8 @@ impl IdempotencyKey {
 
     /// Returns the key for another attempt, if the group may have stored an alternate fingerprint.
     pub(crate) fn after(name: Option<Self>, error: Error) -> Result<IdempotencyKey, Error> {
-        let name = name.filter(|name| error.reason == Reason::NameTaken && name.alternates[0] != 0);
+        let name = name
+            .filter(|name| error.reason == Reason::IdempotencyKeyReused && name.alternates[0] != 0);
         name.map(|name| IdempotencyKey {
             fingerprint: name.alternates[0],
             alternates: [name.alternates[1], 0],
@@ -150,7 +151,7 @@ mod tests {
     #[test]
     fn a_mismatch_tries_each_fingerprint_once() {
         let mismatch = || Error {
-            reason: Reason::NameTaken,
+            reason: Reason::IdempotencyKeyReused,
             outcome: crate::Outcome::NotApplied,
         };
         let first = IdempotencyKey::new(&[], b"n", &[]);

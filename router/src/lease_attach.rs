@@ -13,7 +13,7 @@ use bytes::Bytes;
 use caucus_api::shard::{LeaseStep, LeaseStepped, Put, RequestId, Txn, TxnDone, Write};
 use caucus_api::txn::{TxnBuilder, for_each_operation, lease_step};
 use caucus_api::{
-    LeaseStepKind, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction,
+    LeaseStepKind, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpResponse, WriteAction,
 };
 use caucus_metrics::BackgroundTask;
 use caucus_ring::GroupId;
@@ -285,8 +285,13 @@ fn stepped(done: TxnDone) -> Result<(LeaseStepped, u64), Error> {
     if done.problem.is_some() {
         return Err(Error::lease_not_found());
     }
-    match done.answers.into_iter().next().and_then(|did| did.answer) {
-        Some(TxnOpAnswer::Lease(stepped)) => Ok((stepped, done.revision)),
+    match done
+        .responses
+        .into_iter()
+        .next()
+        .and_then(|did| did.response)
+    {
+        Some(TxnOpResponse::Lease(stepped)) => Ok((stepped, done.revision)),
         Some(_) | None => Err(unexpected_reply(Outcome::NotApplied)),
     }
 }

@@ -193,8 +193,8 @@ impl Router {
         let body = slow::probe(&owned_vnode(table, group));
         let retry = Retry::new(false, u64::from(group.0));
         let target = RouteTarget::Group(table, group);
-        let answer = self.run_target(target, &body, 0, retry, deadline, None);
-        answer.await.map(drop).map_err(|_| group)
+        let response = self.run_target(target, &body, 0, retry, deadline, None);
+        response.await.map(drop).map_err(|_| group)
     }
 
     /// The health of the cluster according to the placement leader.

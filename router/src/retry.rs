@@ -306,7 +306,7 @@ impl AttemptError {
                 | Failure::FutureRevision
                 | Failure::Compacted { .. }
                 | Failure::Conflict
-                | Failure::NameTaken
+                | Failure::IdempotencyKeyReused
                 | Failure::Invalid(_)
                 | Failure::Deadline { .. } => "final",
             },
@@ -342,7 +342,7 @@ fn final_reason(error: &AttemptError) -> Option<Reason> {
                 revision: *revision,
             }),
             Failure::Conflict => Some(Reason::Conflict),
-            Failure::NameTaken => Some(Reason::NameTaken),
+            Failure::IdempotencyKeyReused => Some(Reason::IdempotencyKeyReused),
             Failure::Invalid(why) => Some(Reason::Invalid(why.clone())),
             Failure::Deadline { .. } => Some(Reason::Deadline),
             Failure::Busy(queue) if failure.is_too_many_listings() => {

@@ -22,7 +22,7 @@ use crate::metrics::RouterMetrics;
 use crate::retention::AutoCompaction;
 use crate::route::RoutingTable;
 use crate::session::SequenceAllocator;
-use crate::state::{KnownDepartures, Near, Opened, OracleBatcher, ReaderPins};
+use crate::state::{KnownDepartures, Opened, OracleBatcher, ReaderPins, SerializableReads};
 use crate::{Error, Outcome};
 
 /// The maximum number of request ids tried for a write whose stamp is rejected as too old.
@@ -73,7 +73,7 @@ pub(crate) struct RouterShared {
     pub(crate) links: NodeLinks,
     pub(crate) placement: PlacementClient,
     pub(crate) granted: OracleBatcher,
-    pub(crate) near: Near,
+    pub(crate) serializable: SerializableReads,
     pub(crate) listings: crate::state::SharedListings,
     pub(crate) pins: Arc<ReaderPins>,
     pub(crate) maps: Maps,
@@ -145,7 +145,7 @@ impl Router {
                 links,
                 placement,
                 granted: OracleBatcher::default(),
-                near: Near::default(),
+                serializable: SerializableReads::default(),
                 listings: Default::default(),
                 pins: Arc::default(),
                 maps,

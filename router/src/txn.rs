@@ -105,7 +105,7 @@ impl Router {
         let rejected = self
             .txn_once(&mut probe, Some(name), NoOpMode::Execute, deadline)
             .await;
-        rejected.is_err_and(|error| error.reason == Reason::NameTaken)
+        rejected.is_err_and(|error| error.reason == Reason::IdempotencyKeyReused)
     }
 
     async fn txn_as(

@@ -70,20 +70,20 @@ impl Caller {
 
     /// Creates a caller for a local task, with the receiver of its reply.
     pub(crate) fn here() -> (Caller, oneshot::Receiver<Reply>) {
-        let (reply_sender, answer) = oneshot::channel();
+        let (reply_sender, response) = oneshot::channel();
         let reply = Box::new(move |reply| _ = reply_sender.send(reply));
-        (Caller::new(&Request::default(), reply), answer)
+        (Caller::new(&Request::default(), reply), response)
     }
 
     /// Replies at `revision`, or at the highest revision that the caller has seen if that is newer.
-    pub(crate) fn answer(self, body: ReplyBody, revision: u64) {
-        self.answer_at(None, body, revision);
+    pub(crate) fn respond(self, body: ReplyBody, revision: u64) {
+        self.respond_at(None, body, revision);
     }
 
-    /// Like `answer`, but includes a position in the group's log.
-    pub(crate) fn answer_at(self, position: Option<Position>, body: ReplyBody, revision: u64) {
+    /// Like `respond`, but includes a position in the group's log.
+    pub(crate) fn respond_at(self, position: Option<Position>, body: ReplyBody, revision: u64) {
         let revision = revision.max(self.at_least);
-        self.answer_as_of(revision, position, body);
+        self.respond_as_of(revision, position, body);
     }
 
     /// Returns the caller with a wrapped reply handle.
@@ -111,7 +111,7 @@ impl Caller {
     }
 
     /// Replies at exactly this revision.
-    pub(crate) fn answer_as_of(self, revision: u64, position: Option<Position>, body: ReplyBody) {
+    pub(crate) fn respond_as_of(self, revision: u64, position: Option<Position>, body: ReplyBody) {
         (self.reply)(Reply {
             call: self.call,
             revision,
@@ -132,7 +132,7 @@ impl Caller {
     }
 
     pub(crate) fn fail(self, failure: Failure) {
-        self.answer(ReplyBody::Error(failure.into()), 0);
+        self.respond(ReplyBody::Error(failure.into()), 0);
     }
 }
 

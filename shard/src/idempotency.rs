@@ -25,15 +25,18 @@ pub(crate) fn admit(
     let Some(keys_max) = keys_max else {
         return Ok(());
     };
-    let (names, leadership) = (replica.published.view().names, replica.group.leadership());
-    let count = names.count - names.copies;
+    let (idempotency, leadership) = (
+        replica.published.view().idempotency,
+        replica.group.leadership(),
+    );
+    let count = idempotency.count - idempotency.copies;
     // A follower rejects the request later.
     if count < keys_max || !leadership.here {
         return Ok(());
     }
     // An entry deletes expired records before it executes its writes.
     let (_, horizon) = replica.idempotency_time(leadership.term);
-    let is_admitted = keys_max > 0 && names.has_expired(horizon)
+    let is_admitted = keys_max > 0 && idempotency.has_expired(horizon)
         || is_release(write)
         || replica
             .published
@@ -88,15 +91,16 @@ pub(crate) async fn tick_while_idle(replica: Arc<LocalReplica>, window: Duration
 
 /// Proposes ticks until the stored time is recent and no expired record remains.
 async fn tick(replica: &LocalReplica, term: u64, interval: Duration) -> Result<(), Failure> {
-    if replica.published.view().names.count == 0 {
+    if replica.published.view().idempotency.count == 0 {
         return Ok(());
     }
     // The first call of a term starts the clock.
     let (time_ms, forget_before_ms) = replica.idempotency_time(term);
     let recent = time_ms.saturating_sub(interval.as_millis() as u64 / 2);
     loop {
-        let names = replica.published.view().names;
-        let is_due = names.count > 0 && names.time < recent || names.has_expired(names.horizon);
+        let idempotency = replica.published.view().idempotency;
+        let is_due = idempotency.count > 0 && idempotency.time < recent
+            || idempotency.has_expired(idempotency.horizon);
         if !is_due {
             return Ok(());
         }

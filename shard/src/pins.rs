@@ -46,7 +46,7 @@ impl HistoryPins {
     /// Serves the request of a router.
     pub(crate) fn serve(&self, request: &PinHistory, caller: Caller) {
         self.pin(PinHolder::Router(request.router), request.revision);
-        caller.answer(ReplyBody::Outcome(Default::default()), 0);
+        caller.respond(ReplyBody::Outcome(Default::default()), 0);
     }
 
     /// Keeps the changes from a revision on, instead of those that the holder has pinned before.

@@ -482,10 +482,13 @@ impl DevCluster {
         let mut client = self.client(node);
         let begun = Instant::now();
         wait_until("the node to become ready", 2 * START_LIMIT, || {
-            let answer = client.request("GET", "/readyz", &[], b"");
-            let is_ready = answer.as_ref().is_ok_and(|answer| answer.status == 200);
+            let response = client.request("GET", "/readyz", &[], b"");
+            let is_ready = response
+                .as_ref()
+                .is_ok_and(|response| response.status == 200);
             if !is_ready && begun.elapsed() > START_LIMIT {
-                let message = answer.map_or_else(|error| error.to_string(), |answer| answer.text());
+                let message =
+                    response.map_or_else(|error| error.to_string(), |response| response.text());
                 let log = self.revived[node as usize - 1]
                     .as_ref()
                     .map(ChildProcess::stderr);

@@ -149,29 +149,29 @@ impl Connection {
     }
 
     fn read_response(&mut self, method: &str) -> io::Result<HttpResponse> {
-        let answer = self.read_head()?;
-        self.read_body(method, answer)
+        let response = self.read_head()?;
+        self.read_body(method, response)
     }
 
     pub(crate) fn read_body(
         &mut self,
         method: &str,
-        mut answer: HttpResponse,
+        mut response: HttpResponse,
     ) -> io::Result<HttpResponse> {
-        let status = answer.status;
+        let status = response.status;
         if method == "HEAD" || status == 204 || status == 304 {
-            return Ok(answer);
+            return Ok(response);
         }
-        if answer.header("transfer-encoding") == Some("chunked") {
-            while self.read_chunk(&mut answer.body)? {}
-            return Ok(answer);
+        if response.header("transfer-encoding") == Some("chunked") {
+            while self.read_chunk(&mut response.body)? {}
+            return Ok(response);
         }
-        let length = answer
+        let length = response
             .header("content-length")
             .and_then(|length| length.parse().ok());
-        answer.body = vec![0; length.unwrap_or(0)];
-        self.stream.read_exact(&mut answer.body)?;
-        Ok(answer)
+        response.body = vec![0; length.unwrap_or(0)];
+        self.stream.read_exact(&mut response.body)?;
+        Ok(response)
     }
 
     pub(crate) fn read_head(&mut self) -> io::Result<HttpResponse> {
@@ -250,11 +250,11 @@ impl Client {
                 connection
             }
         };
-        let answer = connection.exchange(method, target, headers, body)?;
-        if answer.header("connection") != Some("close") {
+        let response = connection.exchange(method, target, headers, body)?;
+        if response.header("connection") != Some("close") {
             self.connection = Some(connection);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Sends one request with a JSON body, or without a body if `body` is null.
@@ -324,9 +324,9 @@ impl Client {
     /// Runs [`post`](Self::post) on a background thread, for blocking requests. The returned channel delivers the
     /// response.
     pub fn post_in_background(mut self, target: &str, body: Value) -> mpsc::Receiver<HttpResponse> {
-        let (sender, answers) = mpsc::channel();
+        let (sender, responses) = mpsc::channel();
         let target = target.to_owned();
         std::thread::spawn(move || _ = sender.send(self.post(&target, &body)));
-        answers
+        responses
     }
 }

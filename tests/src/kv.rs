@@ -20,11 +20,11 @@ pub fn path(key: &str) -> String {
 
 /// Reads a key, retrying transient errors. Returns `None` if the key does not exist.
 pub fn get(client: &mut Client, key: &str) -> Option<Value> {
-    let answer = persistent(client, "GET", &path(key), b"");
-    match answer.status {
-        200 => Some(answer.json()),
+    let response = persistent(client, "GET", &path(key), b"");
+    match response.status {
+        200 => Some(response.json()),
         404 => None,
-        status => panic!("GET {key}: {status} {}", answer.text()),
+        status => panic!("GET {key}: {status} {}", response.text()),
     }
 }
 
@@ -34,8 +34,10 @@ pub fn get_all(client: &mut Client, keys: &[String]) -> Vec<Option<Value>> {
     for keys in keys.chunks(BATCH_READS) {
         let reads = Vec::from_iter(keys.iter().map(|key| json!({ "get": { "key": key } })));
         let body = format!(r#"{{"operations":{}}}"#, Value::Array(reads));
-        let mut answer = persistent(client, "POST", "/v1/batch", body.as_bytes()).done();
-        let results = answer["results"].as_array_mut().expect("a list of results");
+        let mut response = persistent(client, "POST", "/v1/batch", body.as_bytes()).done();
+        let results = response["results"]
+            .as_array_mut()
+            .expect("a list of results");
         assert_eq!(results.len(), keys.len());
         for (key, result) in keys.iter().zip(results) {
             records.push(if result["get"]["key"] == key.as_str() {
@@ -53,14 +55,14 @@ pub fn get_all(client: &mut Client, keys: &[String]) -> Vec<Option<Value>> {
 
 /// Sets a key to a JSON value. Panics if the write is not acknowledged.
 pub fn put(client: &mut Client, key: &str, value: &Value) -> Value {
-    let answer = put_once(client, key, value, &[]).expect("the node responds");
+    let response = put_once(client, key, value, &[]).expect("the node responds");
     assert!(
-        [200, 201].contains(&answer.status),
+        [200, 201].contains(&response.status),
         "{} {}",
-        answer.status,
-        answer.text()
+        response.status,
+        response.text()
     );
-    answer.json()
+    response.json()
 }
 
 /// Makes one attempt to set a key to a JSON value.
@@ -78,7 +80,7 @@ pub fn put_once(
 /// Makes one attempt to run a transaction. Returns the status and body if a response arrives.
 pub fn txn(client: &mut Client, body: &Value) -> Option<(u16, Value)> {
     let sent = client.try_send("POST", "/v1/txn", body);
-    sent.ok().map(|answer| (answer.status, answer.json()))
+    sent.ok().map(|response| (response.status, response.json()))
 }
 
 /// Lists all keys under a prefix, following pagination.
@@ -87,9 +89,9 @@ pub fn list(client: &mut Client, prefix: &str) -> Vec<Value> {
     let mut items = Vec::new();
     let mut target = base.clone();
     loop {
-        let answer = persistent(client, "GET", &target, b"");
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        let page = answer.json();
+        let response = persistent(client, "GET", &target, b"");
+        assert_eq!(response.status, 200, "{}", response.text());
+        let page = response.json();
         items.extend(
             page["items"]
                 .as_array()
@@ -110,8 +112,8 @@ fn persistent(client: &mut Client, method: &str, target: &str, body: &[u8]) -> H
         &format!("a response to {method} {target}"),
         RESPONSE_LIMIT,
         || {
-            let answer = client.request(method, target, &[], body).ok();
-            answer.filter(|answer| !answer.is_retryable())
+            let response = client.request(method, target, &[], body).ok();
+            response.filter(|response| !response.is_retryable())
         },
     )
 }

@@ -150,10 +150,10 @@ fn stored(client: &mut Client, key: &str, who: &str) -> (u64, u64) {
     (number(&found, "value"), number(&found, "version"))
 }
 
-fn number(answer: &Value, field: &str) -> u64 {
-    answer[field]
+fn number(response: &Value, field: &str) -> u64 {
+    response[field]
         .as_u64()
-        .unwrap_or_else(|| panic!("no numeric field `{field}` in {answer}"))
+        .unwrap_or_else(|| panic!("no numeric field `{field}` in {response}"))
 }
 
 /// The outcome of a write attempt.
@@ -213,7 +213,7 @@ impl LedgerWriter {
             _ => ("if-match", revision.as_str()),
         };
         match self.attempt(&owed.key, next, &[condition]) {
-            LoadWriteOutcome::Done(answer) => self.counted(next, &answer),
+            LoadWriteOutcome::Done(response) => self.counted(next, &response),
             LoadWriteOutcome::NotApplied => {}
             LoadWriteOutcome::Unknown => self.ledger.counter.unknown += 1,
             LoadWriteOutcome::ConditionFailed if owed.unknown == 0 => {
@@ -234,11 +234,11 @@ impl LedgerWriter {
         }
     }
 
-    fn counted(&mut self, value: u64, answer: &Value) {
-        let (version, revision) = (number(answer, "version"), number(answer, "revision"));
+    fn counted(&mut self, value: u64, response: &Value) {
+        let (version, revision) = (number(response, "version"), number(response, "revision"));
         if version != value || revision <= self.ledger.counter.revision {
             self.violation(format!(
-                "counter {value}: {answer} after {:?}",
+                "counter {value}: {response} after {:?}",
                 self.ledger.counter
             ));
         }
@@ -252,11 +252,11 @@ impl LedgerWriter {
         let owed = self.ledger.register.clone();
         let next = owed.value + owed.unknown + 1;
         match self.attempt(&owed.key, next, &[]) {
-            LoadWriteOutcome::Done(answer) => {
-                let version = number(&answer, "version");
+            LoadWriteOutcome::Done(response) => {
+                let version = number(&response, "version");
                 let most = owed.version + owed.unknown + 1;
                 if !(owed.version + 1..=most).contains(&version) {
-                    self.violation(format!("{answer} after {owed:?}"));
+                    self.violation(format!("{response} after {owed:?}"));
                 }
                 let register = &mut self.ledger.register;
                 (register.value, register.version) = (next, version);
@@ -297,22 +297,22 @@ impl LedgerWriter {
     fn attempt(&mut self, key: &str, value: u64, condition: &[(&str, &str)]) -> LoadWriteOutcome {
         match kv::put_once(&mut self.client, key, &json!(value), condition) {
             Ok(HttpResponse { status: 412, .. }) => LoadWriteOutcome::ConditionFailed,
-            Ok(answer) if answer.status == 200 || answer.status == 201 => {
-                LoadWriteOutcome::Done(answer.json())
+            Ok(response) if response.status == 200 || response.status == 201 => {
+                LoadWriteOutcome::Done(response.json())
             }
-            Ok(answer) if answer.status >= 500 => {
+            Ok(response) if response.status >= 500 => {
                 self.fail_over();
-                match answer.json()["outcome"].as_str() {
+                match response.json()["outcome"].as_str() {
                     Some("not_applied") => LoadWriteOutcome::NotApplied,
                     Some("unknown") => LoadWriteOutcome::Unknown,
                     _ => {
-                        self.violation(format!("{key}: no outcome in {}", answer.text()));
+                        self.violation(format!("{key}: no outcome in {}", response.text()));
                         LoadWriteOutcome::Unknown
                     }
                 }
             }
-            Ok(answer) => {
-                self.violation(format!("{key}: {} {}", answer.status, answer.text()));
+            Ok(response) => {
+                self.violation(format!("{key}: {} {}", response.status, response.text()));
                 LoadWriteOutcome::Unknown
             }
             Err(_) => {
@@ -323,9 +323,9 @@ impl LedgerWriter {
     }
 
     fn look(&mut self, key: &str) -> Option<Value> {
-        let answer = self.client.request("GET", &kv::path(key), &[], b"");
-        match answer {
-            Ok(answer) if answer.status == 200 => Some(answer.json()),
+        let response = self.client.request("GET", &kv::path(key), &[], b"");
+        match response {
+            Ok(response) if response.status == 200 => Some(response.json()),
             Ok(_) | Err(_) => {
                 self.fail_over();
                 None

@@ -31,11 +31,11 @@ pub struct Scrape {
 impl Scrape {
     /// Scrapes a node. Panics if the response is not in the Prometheus text format.
     pub fn of(client: &mut Client) -> Scrape {
-        let answer = client.request("GET", "/metrics", &[], b"");
-        let answer = answer.expect("the node responds");
-        assert_eq!(answer.status, 200, "{}", answer.text());
+        let response = client.request("GET", "/metrics", &[], b"");
+        let response = response.expect("the node responds");
+        assert_eq!(response.status, 200, "{}", response.text());
         let mut scrape = Scrape::default();
-        for line in answer.text().lines().filter(|line| !line.is_empty()) {
+        for line in response.text().lines().filter(|line| !line.is_empty()) {
             scrape.take(line);
         }
         scrape

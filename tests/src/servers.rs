@@ -282,8 +282,8 @@ impl Servers {
             let begun = crate::wait::Stopwatch::start();
             while begun.elapsed() < START_LIMIT {
                 match client.request("GET", "/readyz", &[], b"") {
-                    Ok(answer) if answer.status == 200 => return,
-                    Ok(answer) => output = answer.text(),
+                    Ok(response) if response.status == 200 => return,
+                    Ok(response) => output = response.text(),
                     Err(error) => output = error.to_string(),
                 }
                 if let Some(status) = self.ended(node) {
@@ -379,7 +379,7 @@ impl Servers {
     /// Returns the leader of each group, excluding the placement group, as reported by node `request`.
     pub fn leaders(&self, request: u32) -> Vec<u32> {
         let found = self.client(request).request("GET", "/v1/cluster", &[], b"");
-        let cluster = found.map_or(Value::Null, |answer| answer.json());
+        let cluster = found.map_or(Value::Null, |response| response.json());
         let groups = cluster["groups"].as_array().into_iter().flatten();
         let leaders = groups.filter_map(|group| group["leader"].as_u64());
         leaders
@@ -430,7 +430,7 @@ impl Servers {
             let before = wall_ms();
             let target = "/v1/topics/clock/message?key=k";
             let sent = client.request("POST", target, &[("content-type", "text/plain")], b"x");
-            let sent = sent.ok().filter(|answer| answer.status < 300)?;
+            let sent = sent.ok().filter(|response| response.status < 300)?;
             Some((before..=wall_ms(), sent.json()["first"].as_u64()?))
         });
         let output = wait_for("the message's timestamp", START_LIMIT, || {
@@ -455,11 +455,11 @@ impl Servers {
     pub fn status(&self, node: u32) -> Option<Value> {
         let mut client = self.client(node);
         client.set_response_timeout(Duration::from_secs(5));
-        let answer = client.request("POST", "/v3/maintenance/status", &[], b"{}");
-        answer
+        let response = client.request("POST", "/v3/maintenance/status", &[], b"{}");
+        response
             .ok()
-            .filter(|answer| answer.status == 200)
-            .map(|answer| answer.json())
+            .filter(|response| response.status == 200)
+            .map(|response| response.json())
     }
 }
 

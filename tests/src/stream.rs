@@ -26,9 +26,9 @@ impl ResponseLines {
     ) -> io::Result<Result<ResponseLines, HttpResponse>> {
         let mut connection = Connection::open(address)?;
         connection.send(method, target, headers, body)?;
-        let answer = connection.read_head()?;
-        if answer.status != 200 {
-            return Ok(Err(connection.read_body(method, answer)?));
+        let response = connection.read_head()?;
+        if response.status != 200 {
+            return Ok(Err(connection.read_body(method, response)?));
         }
         Ok(Ok(ResponseLines {
             connection,
@@ -100,7 +100,7 @@ impl NdjsonMessages {
                 messages.set_response_timeout(LIMIT);
                 messages
             }
-            Err(answer) => panic!("{target}: {} {}", answer.status, answer.text()),
+            Err(response) => panic!("{target}: {} {}", response.status, response.text()),
         }
     }
 

@@ -33,8 +33,8 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut poll: impl FnMut() -> Option
     let begun = Instant::now();
     loop {
         let polled = Instant::now();
-        if let Some(answer) = poll() {
-            return answer;
+        if let Some(response) = poll() {
+            return response;
         }
         assert!(
             begun.elapsed() < limit,

@@ -244,9 +244,9 @@ impl ProxyShared {
         let number = self.keep(way, ends)?;
         let (from, to) = (clone(&called)?, clone(&caller)?);
         let back = Arc::clone(self);
-        let answers = std::thread::spawn(move || back.carry((way.1, way.0), from, to));
+        let responses = std::thread::spawn(move || back.carry((way.1, way.0), from, to));
         self.carry(way, caller, called);
-        let _ = answers.join();
+        let _ = responses.join();
         let mut state = self.lock();
         state.connections.retain(|other| other.number != number);
         Some(())

@@ -56,8 +56,8 @@ impl Catalog {
             Command::Holds(command) => self.on_cluster(|c| holds::apply(c, &command)),
             Command::Follow(envelope) => self.follow(envelope),
         };
-        let (answer, change) = match verdict {
-            Ok((answer, change)) => (Ok(answer), change),
+        let (response, change) = match verdict {
+            Ok((response, change)) => (Ok(response), change),
             Err(refusal) => (Err(refusal), Change::Nothing),
         };
         let mut changed = self.record(change);
@@ -79,12 +79,12 @@ impl Catalog {
             "the catalog must stay consistent (placement/protocols/membership.md, shard/protocols/moves.md): {:?}",
             self.check()
         );
-        CatalogOutcome { answer, changed }
+        CatalogOutcome { response, changed }
     }
 
     /// Returns the reason why the catalog would reject a command.
     pub(crate) fn refusal(&self, command: &Command) -> Option<Refusal> {
-        self.clone().apply(command.clone()).answer.err()
+        self.clone().apply(command.clone()).response.err()
     }
 
     /// Returns the catalog as it would be after these moves, which must be valid and must not have started. Only forecasts use it.

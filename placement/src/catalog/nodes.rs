@@ -36,14 +36,14 @@ pub(super) fn register(cluster: &mut CatalogCluster, register: RegisterNode) -> 
         },
         storage: register.storage,
     };
-    let answer = CommandOutput::Registered { node: id };
+    let response = CommandOutput::Registered { node: id };
     let has_restarted = stops::release_node(cluster, id);
     if cluster.nodes.get(&id) == Some(&record) {
-        return Ok((answer, Change::of_map(has_restarted)));
+        return Ok((response, Change::of_map(has_restarted)));
     }
     cluster.nodes.insert(id, record);
     cluster.next_node = cluster.next_node.max(NodeId(id.0 + 1));
-    Ok((answer, Change::Map))
+    Ok((response, Change::Map))
 }
 
 /// Determines the node's id. A storage is permanently bound to one id, so a registration whose response was lost is

@@ -8,7 +8,7 @@ use super::StorageUuid;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatalogOutcome {
     /// The result for the proposer.
-    pub answer: Result<CommandOutput, Refusal>,
+    pub response: Result<CommandOutput, Refusal>,
     /// The stored values that have to be written.
     pub changed: ChangedRecords,
 }

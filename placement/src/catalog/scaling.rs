@@ -42,11 +42,11 @@ pub(super) fn with_new_ratio(
     cluster: &mut CatalogCluster,
     command: impl FnOnce(&mut CatalogCluster) -> HandlerResult,
 ) -> HandlerResult {
-    let (answer, change) = command(cluster)?;
+    let (response, change) = command(cluster)?;
     if change != Change::Nothing {
         record_ratio(cluster);
     }
-    Ok((answer, change))
+    Ok((response, change))
 }
 
 /// Records the current size as the ratio to maintain.

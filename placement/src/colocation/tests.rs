@@ -11,7 +11,7 @@ use crate::catalog::{Catalog, Command};
 use crate::planner::tests::{complete_move, serving};
 use crate::planner::{PlannerLimits, VnodeLoad, Weights, balance};
 use crate::scheduler::tests::healthy;
-use crate::scheduler::{Constraints, Decision, Hold, admit};
+use crate::scheduler::{Constraints, Decision, WaitReason, admit};
 
 const VNODES: u32 = 256;
 
@@ -157,7 +157,10 @@ fn obstacles_are_explained() {
     fixture.loads.clear();
     fixture.limits.is_auto = false;
     assert_eq!(fixture.run(10, &[hot([a, b])]), 0);
-    assert_eq!(fixture.decisions[0].hold, Some(Hold::AutoDisabled));
+    assert_eq!(
+        fixture.decisions[0].wait_reason,
+        Some(WaitReason::AutoDisabled)
+    );
 }
 
 #[test]

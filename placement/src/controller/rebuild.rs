@@ -3,21 +3,21 @@
 use crate::catalog::{Catalog, ChangeReplicas, Command, Rebuild};
 use crate::metrics;
 use crate::planner::PlannerLimits;
-use crate::scheduler::{CopySlots, Health, Hold};
+use crate::scheduler::{CopySlots, Health, WaitReason};
 
 /// Returns the commands that start the due rebuilds, each with the concurrency limit that it would exceed.
 pub(super) fn due(
     catalog: &Catalog,
     health: &Health,
     limits: PlannerLimits,
-) -> Vec<(Command, Option<Hold>)> {
+) -> Vec<(Command, Option<WaitReason>)> {
     if health.to_rebuild.is_empty() {
         return Vec::new();
     }
     let (pending, placement) = (catalog.pending(), catalog.placement());
     let slots = CopySlots::new(catalog, &pending, health, limits);
     let commands = health.to_rebuild.iter().filter_map(|&(group, replica)| {
-        let hold = match pending.replicas.get(&group) {
+        let wait_reason = match pending.replicas.get(&group) {
             // A corrupt learner would block its group's change forever.
             Some(change) if change.joins == Some(replica) => None,
             Some(_) => return None,
@@ -33,7 +33,7 @@ pub(super) fn due(
             replica,
             is_automatic: true,
         };
-        Some((Command::Rebuild(rebuild), hold))
+        Some((Command::Rebuild(rebuild), wait_reason))
     });
     // The status itself reports a replica that cannot be rebuilt.
     Vec::from_iter(commands.filter(|(command, _)| catalog.refusal(command).is_none()))

@@ -20,13 +20,13 @@ impl Placement {
             let command = decoded.and_then(|it| it.command);
             let command = command.ok_or_else(|| invalid("unknown change to the holds"))?;
             // The leader is confirmed, so a command without an effect needs no log entry.
-            let answer = match self.view.holds().apply(&command) {
+            let response = match self.view.holds().apply(&command) {
                 Ok(true) => self.try_propose(&Command::Holds(command)).await?.map(drop),
                 unchanged => unchanged.map(drop).map_err(Refusal::Hold),
             };
-            match answer {
+            match response {
                 Err(Refusal::Hold(HoldRefusal::Removed(_))) => refusal.push_str("compacted"),
-                answer => answer?,
+                response => response?,
             }
         }
         let catalog = self.view.catalog();

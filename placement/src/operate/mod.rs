@@ -32,7 +32,7 @@ use crate::controller::{adjust, takeover};
 use crate::planner::{self, PlannerLimits};
 use crate::reports::Reports;
 use crate::responses::{Handled, invalid, unexpected_output};
-use crate::scheduler::{Constraints, Health, Hold, Policy, Proposal};
+use crate::scheduler::{Constraints, Health, Policy, Proposal, WaitReason};
 use crate::service::Placement;
 use crate::view::CatalogView;
 
@@ -154,31 +154,34 @@ impl Placement {
     /// Applies the scheduler's constraints to a command that moves replicas or keys.
     fn admit(&self, command: &Command, catalog: &Catalog, health: &Health) -> OperatorResult<()> {
         let proposal = Proposal::new(Policy::Operator, String::new(), command.clone());
-        let (code, detail) = match Constraints::new(catalog, health, self.limits).hold(&proposal) {
-            None => return Ok(()),
-            Some(Hold::Pinned) => {
-                let detail = "the directory is pinned: run `caucus pin PREFIX --undo` first";
-                ("bad_target", detail.to_owned())
-            }
-            Some(hold @ Hold::Reserved { .. }) => {
-                ("in_progress", hold.why() + ": try again in a few seconds")
-            }
-            Some(hold @ Hold::UnfitNode(_)) => {
-                ("bad_target", hold.why() + ": check that it is running")
-            }
-            Some(hold) => ("bad_target", hold.why()),
-        };
+        let (code, detail) =
+            match Constraints::new(catalog, health, self.limits).wait_reason(&proposal) {
+                None => return Ok(()),
+                Some(WaitReason::Pinned) => {
+                    let detail = "the directory is pinned: run `caucus pin PREFIX --undo` first";
+                    ("bad_target", detail.to_owned())
+                }
+                Some(wait_reason @ WaitReason::Reserved { .. }) => (
+                    "in_progress",
+                    wait_reason.why() + ": try again in a few seconds",
+                ),
+                Some(wait_reason @ WaitReason::UnfitNode(_)) => (
+                    "bad_target",
+                    wait_reason.why() + ": check that it is running",
+                ),
+                Some(wait_reason) => ("bad_target", wait_reason.why()),
+            };
         Err(Rejected(code, detail))
     }
 
     /// Proposes a command and builds the operator's response. `None` succeeds without a proposal.
     async fn done(&self, command: Option<Command>) -> OperatorResult {
-        let answer = match &command {
+        let response = match &command {
             Some(command) => self.try_propose(command).await?,
             None => Ok(CommandOutput::Done),
         };
-        tracing::info!(?command, ?answer, "operator requested a change");
-        let change = match answer? {
+        tracing::info!(?command, ?response, "operator requested a change");
+        let change = match response? {
             CommandOutput::Changing(change) | CommandOutput::Moving(change) => change,
             _ => 0,
         };
@@ -433,9 +436,12 @@ pub(crate) fn new_groups(
     let mut unfit = health.usable.difference(&targets).filter(has_role);
     // The new groups would otherwise acknowledge writes with fewer copies than the other groups.
     if 2 * targets.iter().filter(has_role).count() <= catalog.replicas_wanted(group)
-        && let Some(hold) = unfit.find_map(|node| health.barrier(*node))
+        && let Some(wait_reason) = unfit.find_map(|node| health.barrier(*node))
     {
-        return Err(format!("too few nodes can take a replica: {}", hold.why()));
+        return Err(format!(
+            "too few nodes can take a replica: {}",
+            wait_reason.why()
+        ));
     }
     planner::more_groups(catalog, &targets, health.oracle, count as usize)
         .map(Command::CreateGroups)

@@ -85,12 +85,12 @@ impl Placement {
             let Some(command) = command else {
                 return Ok(result);
             };
-            let answer = self.try_propose(&command).await?;
-            if request.epoch == 0 && matches!(answer, Err(Refusal::StalePlan { .. })) {
+            let response = self.try_propose(&command).await?;
+            if request.epoch == 0 && matches!(response, Err(Refusal::StalePlan { .. })) {
                 continue;
             }
-            tracing::info!(?command, ?answer, "operator applied a plan");
-            if let CommandOutput::Moving(id) = answer? {
+            tracing::info!(?command, ?response, "operator applied a plan");
+            if let CommandOutput::Moving(id) = response? {
                 result.plan = id;
             }
             result.epoch = self.view.catalog().epoch().0;
@@ -110,8 +110,8 @@ impl Placement {
             let Some(plan) = planned.await else { break };
             // The operator's request has succeeded even if the plan is rejected.
             let command = Command::Plan(plan);
-            let answer = self.try_propose(&command).await?;
-            if !matches!(answer, Err(Refusal::StalePlan { .. })) {
+            let response = self.try_propose(&command).await?;
+            if !matches!(response, Err(Refusal::StalePlan { .. })) {
                 break;
             }
         }
@@ -197,8 +197,8 @@ fn prepare(
     let is_new = |group: GroupId| group >= catalog.next_group();
     let created = steps.new_groups.iter().filter(|(id, _)| is_new(*id));
     let nodes = Vec::from_iter(created.flat_map(|(_, nodes)| nodes).copied());
-    if let Some(hold) = nodes.into_iter().find_map(|it| health.barrier(it)) {
-        return Err(Rejected("bad_target", hold.why()));
+    if let Some(wait_reason) = nodes.into_iter().find_map(|it| health.barrier(it)) {
+        return Err(Rejected("bad_target", wait_reason.why()));
     }
     let command = Command::Plans(PlanCommand::Apply(epoch, steps.clone()));
     Ok((steps, Some(command)))
@@ -244,13 +244,13 @@ mod tests {
         assert!(matches!(result, Ok((_, None))));
         let result = prepared(&placement::Plan::default(), &catalog, &health, limits);
         let command = result.ok().and_then(|it| it.1).unwrap();
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
         let result = prepared(&old, &catalog, &health, limits);
         assert!(matches!(result, Err(Rejected("stale_plan", _))));
         let current = PlanSteps::default().to_message(catalog.epoch());
         let result = prepared(&current, &catalog, &health, limits);
         let command = result.ok().and_then(|it| it.1).unwrap();
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
         assert!(catalog.pending().planned.is_empty());
         assert!(catalog.applied_plan().is_none());
     }

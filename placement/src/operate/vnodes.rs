@@ -197,7 +197,7 @@ mod tests {
         // A repeated request must not start the move either.
         for _ in 0..2 {
             let command = manual_move(&catalog, &health, step.clone());
-            catalog.apply(command).answer.unwrap();
+            catalog.apply(command).response.unwrap();
             assert!(catalog.pending().moves.is_empty());
         }
         let limits = PlannerLimits::default();

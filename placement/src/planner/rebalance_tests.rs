@@ -14,7 +14,7 @@ fn add_groups(catalog: &mut Catalog, count: usize) {
     let groups = more_groups(catalog, &all(catalog), None, count).unwrap();
     let activations = Vec::from_iter(groups.iter().map(|it| Command::ActivateGroup(it.id)));
     for command in std::iter::once(Command::CreateGroups(groups)).chain(activations) {
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
     }
 }
 

@@ -10,12 +10,12 @@ use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, NodeChange, Ref
 use crate::scheduler::{Health, repair, shrink};
 
 fn apply(catalog: &mut Catalog, command: Command) {
-    catalog.apply(command).answer.unwrap();
+    catalog.apply(command).response.unwrap();
     for (group, change) in catalog.pending().replicas {
         let number = change.number;
         catalog
             .apply(Command::EndReplicas(ChangeId { group, number }))
-            .answer
+            .response
             .unwrap();
     }
 }
@@ -192,7 +192,7 @@ fn a_drain_waits_for_its_zone_or_its_replacement_but_a_repair_does_not() {
         let limits = PlannerLimits::default();
         let first = repair(&catalog, &health, limits).unwrap();
         assert!(matches!(first, Command::ChangeReplicas(it) if it.to == Some(NodeId(4))));
-        catalog.apply(first).answer.unwrap();
+        catalog.apply(first).response.unwrap();
         assert_eq!(repair(&catalog, &health, limits), None);
         health.silent.insert(NodeId(3));
         assert!(repair(&catalog, &health, limits).is_some());

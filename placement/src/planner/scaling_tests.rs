@@ -13,9 +13,12 @@ use crate::scheduler::{Health, Policy, schedule};
 fn apply(catalog: &mut Catalog, command: Command) {
     let decoded = Command::decode(&command.encode()).unwrap();
     assert_eq!(decoded, command);
-    catalog.apply(decoded).answer.unwrap();
+    catalog.apply(decoded).response.unwrap();
     for group in Vec::from_iter(catalog.groups().map(|group| group.id)) {
-        catalog.apply(Command::ActivateGroup(group)).answer.unwrap();
+        catalog
+            .apply(Command::ActivateGroup(group))
+            .response
+            .unwrap();
     }
     let stored = Catalog::decode(&catalog.encode(), catalog.ceiling()).unwrap();
     assert_eq!(stored.group_ratio(), catalog.group_ratio());

@@ -73,12 +73,12 @@ pub(crate) fn catalog(vnodes: u32, groups_wanted: u32, nodes: &[(Roles, &str)]) 
         placement: vec![voter],
         rules: Vec::new(),
     };
-    assert!(catalog.apply(Command::InitCluster(init)).answer.is_ok());
+    assert!(catalog.apply(Command::InitCluster(init)).response.is_ok());
     let raise = Command::RaiseLevel(FormatLevel::LATEST.number());
-    assert!(catalog.apply(raise).answer.is_ok());
+    assert!(catalog.apply(raise).response.is_ok());
     for (id, (roles, zone)) in (1..).zip(nodes) {
         let node = registered(id, *roles, zone);
-        assert!(catalog.apply(node).answer.is_ok());
+        assert!(catalog.apply(node).response.is_ok());
     }
     catalog
 }
@@ -115,7 +115,7 @@ fn catalog_accepts_the_initial_plan_and_arcs_are_balanced() {
             plan.iter().flat_map(|it| &it.replicas).count(),
             groups as usize * nodes.min(3)
         );
-        catalog.apply(Command::CreateGroups(plan)).answer.unwrap();
+        catalog.apply(Command::CreateGroups(plan)).response.unwrap();
         assert_eq!(catalog.check(), Ok(()));
 
         let ring = Ring::new(4096).unwrap();
@@ -191,22 +191,22 @@ pub(crate) fn serving(vnodes: u32, groups: u32) -> Catalog {
     let create = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
     let activations = (1..=groups).map(GroupId).map(Command::ActivateGroup);
     for command in std::iter::once(create).chain(activations) {
-        assert!(catalog.apply(command).answer.is_ok());
+        assert!(catalog.apply(command).response.is_ok());
     }
     catalog
 }
 
 /// Starts a move with the command, and finishes it.
 pub(crate) fn complete_move(catalog: &mut Catalog, command: Command) {
-    let answer = catalog.apply(command).answer;
-    let Ok(CommandOutput::Moving(number)) = answer else {
-        panic!("{answer:?}");
+    let response = catalog.apply(command).response;
+    let Ok(CommandOutput::Moving(number)) = response else {
+        panic!("{response:?}");
     };
     for step in [MoveStep::Flip, MoveStep::End] {
         assert!(
             catalog
                 .apply(Command::StepMove(number, step))
-                .answer
+                .response
                 .is_ok()
         );
     }
@@ -217,7 +217,7 @@ fn settle(catalog: &mut Catalog, weights: &Weights) -> Vec<caucus_ring::Vnode> {
     let mut moved = Vec::new();
     while let Some(command) = rebalance(catalog, PlannerLimits::default(), weights, true) {
         if let Command::Plan(_) = command {
-            assert!(catalog.apply(command).answer.is_ok());
+            assert!(catalog.apply(command).response.is_ok());
             continue;
         }
         let Command::BeginMove(begin) = &command else {
@@ -250,10 +250,15 @@ fn new_groups_get_their_share_and_no_vnode_moves_twice() {
     let ring = Ring::new(4096).unwrap();
     let first = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
     let more = |catalog: &mut Catalog, command| {
-        assert!(catalog.apply(command).answer.is_ok());
+        assert!(catalog.apply(command).response.is_ok());
         let groups: Vec<GroupId> = catalog.groups().map(|group| group.id).collect();
         for group in groups {
-            assert!(catalog.apply(Command::ActivateGroup(group)).answer.is_ok());
+            assert!(
+                catalog
+                    .apply(Command::ActivateGroup(group))
+                    .response
+                    .is_ok()
+            );
         }
     };
     more(&mut catalog, first);
@@ -296,7 +301,7 @@ fn new_groups_get_their_share_and_no_vnode_moves_twice() {
     assert!(
         catalog
             .apply(Command::EmptyGroup(GroupId(4), true))
-            .answer
+            .response
             .is_ok()
     );
     settle(&mut catalog, &arcs_alone());
@@ -312,7 +317,7 @@ fn only_by_itself(catalog: &mut Catalog) {
         Command::Pause(true),
         Command::ActivateGroup(GroupId(13)),
     ] {
-        assert!(catalog.apply(command).answer.is_ok());
+        assert!(catalog.apply(command).response.is_ok());
     }
     let weights = arcs_alone();
     assert_eq!(
@@ -323,7 +328,7 @@ fn only_by_itself(catalog: &mut Catalog) {
     let waits_for = forecast(catalog, &weights).waits_for.unwrap();
     assert!(waits_for.contains("caucus rebalance resume"), "{waits_for}");
     let emptied = Command::EmptyGroup(GroupId(5), true);
-    assert!(catalog.apply(emptied).answer.is_ok());
+    assert!(catalog.apply(emptied).response.is_ok());
     assert_eq!(forecast(catalog, &weights).waits_for, None);
     assert!(rebalance(catalog, PlannerLimits::default(), &weights, false).is_some());
     let none = PlannerLimits {
@@ -339,7 +344,7 @@ fn even_groups() -> Catalog {
     let first = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
     let begun = (1..=3).map(|group| Command::ActivateGroup(GroupId(group)));
     for command in std::iter::once(first).chain(begun) {
-        assert!(catalog.apply(command).answer.is_ok());
+        assert!(catalog.apply(command).response.is_ok());
     }
     catalog
 }
@@ -429,15 +434,15 @@ fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
     let zones = ["a", "b", "c", "a", "b", "c"].map(|zone| (Roles::ALL, zone));
     let mut catalog = catalog(64, 6, &zones[..3]);
     let first = Command::CreateGroups(initial(&catalog, &all(&catalog)).unwrap());
-    assert!(catalog.apply(first).answer.is_ok());
+    assert!(catalog.apply(first).response.is_ok());
     for group in 1..=6 {
         let begun = Command::ActivateGroup(GroupId(group));
-        assert!(catalog.apply(begun).answer.is_ok());
+        assert!(catalog.apply(begun).response.is_ok());
     }
     assert_eq!(move_replica(&catalog), None);
     for (id, (roles, zone)) in (4..).zip(&zones[3..]) {
         let node = registered(id, *roles, zone);
-        assert!(catalog.apply(node).answer.is_ok());
+        assert!(catalog.apply(node).response.is_ok());
     }
     let nodes = all(&catalog);
     let planned = forecast(&catalog, &Weights::default());
@@ -448,9 +453,9 @@ fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
         let Command::ChangeReplicas(change) = command else {
             panic!("{command:?}");
         };
-        let answer = catalog.apply(command).answer;
-        let Ok(CommandOutput::Changing(number)) = answer else {
-            panic!("{answer:?}");
+        let response = catalog.apply(command).response;
+        let Ok(CommandOutput::Changing(number)) = response else {
+            panic!("{response:?}");
         };
         if let Some(Command::ChangeReplicas(next)) = move_replica(&catalog) {
             assert!(next.group != change.group && next.to != change.to);
@@ -459,7 +464,7 @@ fn replicas_move_to_new_nodes_and_keep_zone_diversity() {
             group: change.group,
             number,
         });
-        assert!(catalog.apply(end).answer.is_ok());
+        assert!(catalog.apply(end).response.is_ok());
         moved += 1;
         assert!(moved <= 18, "replica balancing does not converge");
     }
@@ -493,11 +498,11 @@ fn blocked_changes_have_a_reason_and_a_remedy() {
         Command::ActivateGroup(GroupId(1)),
         Command::ActivateGroup(GroupId(2)),
     ] {
-        assert!(catalog.apply(command).answer.is_ok());
+        assert!(catalog.apply(command).response.is_ok());
     }
     assert_eq!(explain(&catalog, &all(&catalog)), []);
     for command in [registered(4, Roles::ALL, ""), drain, Command::Pause(true)] {
-        assert!(catalog.apply(command).answer.is_ok());
+        assert!(catalog.apply(command).response.is_ok());
     }
     let nodes = BTreeSet::from([1, 2, 3].map(NodeId));
     let held = explain(&catalog, &nodes);

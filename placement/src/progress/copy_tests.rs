@@ -50,7 +50,7 @@ impl CopyingCluster {
     }
 
     fn apply(&mut self, command: Command) {
-        self.catalog.apply(command).answer.unwrap();
+        self.catalog.apply(command).response.unwrap();
     }
 
     fn health(&self) -> Health {

@@ -4,7 +4,7 @@ use caucus_ring::{Group, NodeId, PendingChanges, VnodeMove};
 
 use crate::catalog::{Catalog, Command, NodeChange};
 use crate::planner::{Blocker, group_name, receiving_groups};
-use crate::scheduler::{Decision, Health, Hold, NodeImpairment, Policy};
+use crate::scheduler::{Decision, Health, NodeImpairment, Policy, WaitReason};
 
 /// The maximum number of nodes whose obstacles one text lists.
 const NODES_LISTED_MAX: usize = 7;
@@ -87,8 +87,10 @@ fn of_decision(decision: &Decision) -> Option<WorkItem> {
         | Policy::LeaderZone
         | Policy::Leaders => return None,
     };
-    let hold = decision.hold.filter(|hold| !hold.is_temporary())?;
-    let state = match matches!(hold, Hold::Paused | Hold::Following) {
+    let wait_reason = decision
+        .wait_reason
+        .filter(|wait_reason| !wait_reason.is_temporary())?;
+    let state = match matches!(wait_reason, WaitReason::Paused | WaitReason::Following) {
         true => WorkState::Paused,
         false => WorkState::Blocked,
     };
@@ -97,7 +99,7 @@ fn of_decision(decision: &Decision) -> Option<WorkItem> {
     let why = if decision.proposal.policy == Policy::Repair {
         why
     } else {
-        hold.why()
+        wait_reason.why()
     };
     let remedy = match remedy.as_str() {
         "" | "caucus cluster status" => INVESTIGATE.to_owned(),
@@ -120,14 +122,14 @@ fn item(what: String, obstacle: Option<WorkObstacle>, otherwise: WorkState) -> W
     (otherwise, Blocker { what, why, remedy })
 }
 
-fn node_remedy(node: NodeId, hold: Hold) -> String {
-    if let Hold::Impaired(_, impairment) = hold {
+fn node_remedy(node: NodeId, wait_reason: WaitReason) -> String {
+    if let WaitReason::Impaired(_, impairment) = wait_reason {
         impairment.remedy(node)
-    } else if let Hold::Overflowed(_) = hold {
+    } else if let WaitReason::Overflowed(_) = wait_reason {
         NodeImpairment::Full.remedy(node) + " and wait for the next attempt"
-    } else if let Hold::CopyTooLarge { .. } = hold {
+    } else if let WaitReason::CopyTooLarge { .. } = wait_reason {
         NodeImpairment::Full.remedy(node)
-    } else if let Hold::Reserved { .. } = hold {
+    } else if let WaitReason::Reserved { .. } = wait_reason {
         format!("keep node {node} running")
     } else {
         format!("start node {node}")
@@ -183,15 +185,15 @@ impl WorkInventory<'_> {
         let obstacle = self.lost_quorum(group).or_else(|| {
             let node = replica?.node;
             if change.joins.is_none() {
-                let why = Hold::NeededVoter(group.id, node).why();
+                let why = WaitReason::NeededVoter(group.id, node).why();
                 let remedy = "repair the group's other nodes".to_owned();
                 return self
                     .health
                     .needs_voter(group, node)
                     .then_some((why, remedy));
             }
-            let hold = self.health.barrier(node)?;
-            let obstacle = (hold.why(), node_remedy(node, hold));
+            let wait_reason = self.health.barrier(node)?;
+            let obstacle = (wait_reason.why(), node_remedy(node, wait_reason));
             // A drain rolls the change back.
             let drain = Command::ChangeNode(node, NodeChange::Drain);
             Some(self.or_run(obstacle, drain, &format!("node drain {node}")))
@@ -228,11 +230,11 @@ impl WorkInventory<'_> {
             .spare_nodes(self.catalog, self.pending, group, drained);
         let mut causes = vec!["no node that is up can host another replica".to_owned()];
         let mut remedies = Vec::new();
-        for (node, hold) in spare {
-            let hold = hold.filter(|it| !it.is_temporary())?;
+        for (node, wait_reason) in spare {
+            let wait_reason = wait_reason.filter(|it| !it.is_temporary())?;
             if remedies.len() < NODES_LISTED_MAX {
-                causes.push(hold.why());
-                remedies.push(node_remedy(node, hold));
+                causes.push(wait_reason.why());
+                remedies.push(node_remedy(node, wait_reason));
             }
         }
         remedies.push("add a node".to_owned());
@@ -270,7 +272,7 @@ impl WorkInventory<'_> {
         let mut obstacle = obstacle.or_else(|| {
             let remedy = format!("free or add disk space on the nodes of group {to}");
             let is_full = self.health.unready.contains(&to);
-            is_full.then_some((Hold::NoSpace(to).why(), remedy))
+            is_full.then_some((WaitReason::NoSpace(to).why(), remedy))
         });
         if let Some((_, remedy)) = obstacle.as_mut().filter(|_| !known.is_flipped) {
             remedy.push_str(", or run `caucus rebalance abort`");
@@ -290,7 +292,10 @@ impl WorkInventory<'_> {
             return None;
         }
         let down = self.down_nodes(group);
-        Some((Hold::NoQuorum(group.id).why(), format!("start {down}")))
+        Some((
+            WaitReason::NoQuorum(group.id).why(),
+            format!("start {down}"),
+        ))
     }
 
     fn down_nodes(&self, group: &Group) -> String {

@@ -14,7 +14,9 @@ use crate::operate::{completion, new_groups};
 use crate::planner::scaling_tests::{cluster_of, join};
 use crate::planner::{PlannerLimits, VnodeLoad, Weights};
 use crate::scheduler::tests::{healthy, vnode_move};
-use crate::scheduler::{Constraints, Decision, Health, Hold, NodeImpairment, Policy, Proposal};
+use crate::scheduler::{
+    Constraints, Decision, Health, NodeImpairment, Policy, Proposal, WaitReason,
+};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -38,7 +40,7 @@ impl OperatedCatalog {
     }
 
     fn apply(&mut self, command: Command) {
-        self.catalog.apply(command).answer.unwrap();
+        self.catalog.apply(command).response.unwrap();
         let stored = Catalog::decode(&self.catalog.encode(), self.catalog.ceiling()).unwrap();
         assert_eq!(stored.pending().replicas, self.catalog.pending().replicas);
     }
@@ -114,9 +116,9 @@ impl OperatedCatalog {
         self.tracked(2).blocked().to_vec()
     }
 
-    fn hold(&self, command: Command) -> Option<Hold> {
+    fn wait_reason(&self, command: Command) -> Option<WaitReason> {
         let constraints = Constraints::new(&self.catalog, &self.health, PlannerLimits::default());
-        constraints.hold(&Proposal::new(Policy::Operator, String::new(), command))
+        constraints.wait_reason(&Proposal::new(Policy::Operator, String::new(), command))
     }
 
     /// Runs the controller, which must leave no work blocked.
@@ -164,7 +166,7 @@ fn a_rejected_repair_does_not_block_other_changes() {
     assert!(
         decisions
             .iter()
-            .any(|decision| decision.hold == Some(Hold::Rejected))
+            .any(|decision| decision.wait_reason == Some(WaitReason::Rejected))
     );
     cluster.apply(Command::SetReplication(5));
     cluster.settle();
@@ -177,7 +179,7 @@ fn unfit_nodes_take_no_replicas() {
     for fault in faults {
         let mut cluster = OperatedCatalog::new(5);
         fault(&mut cluster, 4);
-        assert!(cluster.hold(change(None, Some(4))).is_some());
+        assert!(cluster.wait_reason(change(None, Some(4))).is_some());
         cluster.drain(2);
         cluster.settle();
         assert_eq!(cluster.nodes(GROUP), [1, 3, 5]);
@@ -245,9 +247,12 @@ fn the_removal_of_a_needed_voter_is_rolled_back() {
     cluster.apply(Command::SetReplication(2));
     cluster.apply(change(Some(3), None));
     cluster.kill(2);
-    let hold = Hold::NeededVoter(GROUP, NodeId(3));
-    assert_eq!(cluster.hold(change(Some(3), None)), Some(hold));
-    assert_eq!(cluster.blocked()[0].why, hold.why());
+    let wait_reason = WaitReason::NeededVoter(GROUP, NodeId(3));
+    assert_eq!(
+        cluster.wait_reason(change(Some(3), None)),
+        Some(wait_reason)
+    );
+    assert_eq!(cluster.blocked()[0].why, wait_reason.why());
     let number = cluster.catalog.pending().replicas[&GROUP].number;
     let undo = Command::UndoReplicas(ChangeId {
         group: GROUP,
@@ -325,11 +330,11 @@ fn commands_that_can_complete_are_accepted_on_impaired_nodes() {
         cluster.impair(&[4], impairment);
         cluster.apply(new_groups(&cluster.catalog, &cluster.health, 1).unwrap());
         assert_eq!(cluster.nodes(GroupId(2)), [1, 2, 3]);
-        assert_eq!(cluster.hold(change(Some(3), Some(4))), None);
+        assert_eq!(cluster.wait_reason(change(Some(3), Some(4))), None);
         cluster.impair(&[2], impairment);
         for command in [change(Some(3), None), change(Some(3), Some(4))] {
             let stops_writes = impairment == Low(1);
-            assert_eq!(cluster.hold(command).is_some(), stops_writes);
+            assert_eq!(cluster.wait_reason(command).is_some(), stops_writes);
         }
         cluster.impair(&[1, 3], impairment);
         cluster.apply(new_groups(&cluster.catalog, &cluster.health, 1).unwrap());
@@ -356,7 +361,7 @@ fn a_drain_waits_until_the_replica_fits_above_the_reserve() {
     let mut cluster = OperatedCatalog::new(5);
     cluster.store(100 << 20);
     cluster.health.headroom = [4, 5].map(|id| (NodeId(id), 99 << 20)).into();
-    assert_eq!(cluster.hold(change(Some(2), Some(4))), None);
+    assert_eq!(cluster.wait_reason(change(Some(2), Some(4))), None);
     cluster.drain(2);
     cluster.settle();
     assert_eq!(cluster.nodes(GROUP), [1, 2, 3]);
@@ -448,7 +453,10 @@ fn a_new_leader_blames_no_node_for_a_waiting_plan() {
         String::new(),
         change(Some(3), None),
     );
-    assert_eq!(constraints.hold(&proposal), Some(Hold::AwaitsReports));
+    assert_eq!(
+        constraints.wait_reason(&proposal),
+        Some(WaitReason::AwaitsReports)
+    );
 }
 
 #[test]

@@ -6,7 +6,7 @@ use caucus_ring::{GroupId, GroupState, NodeId, PendingChanges, PlannedMove, Spli
 
 use super::policy::{Condition, StoppedBy};
 use super::slots::CAUTIOUS_COPIES_MAX;
-use super::{Action, CopySlots, Health, Hold, Policy, Proposal, proposals};
+use super::{Action, CopySlots, Health, Policy, Proposal, WaitReason, proposals};
 use crate::catalog::{Catalog, ChangeReplicas, Command, PlanSteps, Refusal};
 use crate::planner::{self, PlannerLimits};
 
@@ -14,8 +14,8 @@ use crate::planner::{self, PlannerLimits};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Decision {
     pub(crate) proposal: Proposal,
-    pub(crate) hold: Option<Hold>,
-    /// The cause of [`Hold::Rejected`].
+    pub(crate) wait_reason: Option<WaitReason>,
+    /// The cause of [`WaitReason::Rejected`].
     pub(crate) refusal: Option<Refusal>,
 }
 
@@ -23,14 +23,14 @@ impl Decision {
     pub(crate) fn rejected(proposal: Proposal, refusal: Refusal) -> Decision {
         Decision {
             proposal,
-            hold: Some(Hold::Rejected),
+            wait_reason: Some(WaitReason::Rejected),
             refusal: Some(refusal),
         }
     }
 
     /// Returns the command of an admitted proposal.
     pub(crate) fn command(&self) -> Option<&Command> {
-        match (&self.proposal.action, self.hold) {
+        match (&self.proposal.action, self.wait_reason) {
             (Action::Command(command), None) => Some(command),
             (Action::Command(_) | Action::Transfer { .. }, _) => None,
         }
@@ -57,17 +57,18 @@ pub(super) fn admit_unless(
             Action::Transfer { group, from, .. } if group != GroupId::PLACEMENT => Some(from),
             Action::Transfer { .. } | Action::Command(_) => None,
         };
-        let hold = constraints.hold(&proposal);
-        if let (Action::Command(command), None) = (&proposal.action, hold)
+        let wait_reason = constraints.wait_reason(&proposal);
+        if let (Action::Command(command), None) = (&proposal.action, wait_reason)
             && !taken.contains(&slot)
             && let Some(refusal) = refusal(command)
         {
             return Decision::rejected(proposal, refusal);
         }
-        let hold = hold.or_else(|| (!taken.insert(slot)).then_some(Hold::Priority));
+        let wait_reason =
+            wait_reason.or_else(|| (!taken.insert(slot)).then_some(WaitReason::Priority));
         Decision {
             proposal,
-            hold,
+            wait_reason,
             refusal: None,
         }
     };
@@ -101,7 +102,7 @@ impl<'a> Constraints<'a> {
     }
 
     /// Returns the first constraint that a proposal violates. Those that need an operator come first.
-    pub(crate) fn hold(&self, proposal: &Proposal) -> Option<Hold> {
+    pub(crate) fn wait_reason(&self, proposal: &Proposal) -> Option<WaitReason> {
         let (action, rules) = (&proposal.action, proposal.policy.rules());
         if proposal.policy == Policy::Operator {
             // The catalog itself rejects a command that a running move forbids.
@@ -109,7 +110,7 @@ impl<'a> Constraints<'a> {
         }
         let waits = |conditions: &[Condition]| {
             let found = conditions.iter().find(|it| self.is_in(**it, action));
-            found.copied().map(Hold::Waits)
+            found.copied().map(WaitReason::Waits)
         };
         self.safety(action)
             .or_else(|| self.dispute(action))
@@ -124,11 +125,11 @@ impl<'a> Constraints<'a> {
             .or_else(|| self.operator_priority(proposal))
             .or_else(|| self.health.zone_hold(self.catalog, proposal))
             .or_else(|| waits(&[Condition::Resharding]))
-            .or_else(|| self.health.timers.hold(proposal))
+            .or_else(|| self.health.timers.wait_reason(proposal))
             .or_else(|| self.unknown_dispute(action))
     }
 
-    fn safety(&self, action: &Action) -> Option<Hold> {
+    fn safety(&self, action: &Action) -> Option<WaitReason> {
         match action {
             Action::Transfer { .. } => None,
             Action::Command(command)
@@ -141,50 +142,52 @@ impl<'a> Constraints<'a> {
                             | Command::Plan(_)
                     ) =>
             {
-                Some(Hold::Following)
+                Some(WaitReason::Following)
             }
             Action::Command(_) => {
-                (!self.health.contradicted.is_empty()).then_some(Hold::LostWrites)
+                (!self.health.contradicted.is_empty()).then_some(WaitReason::LostWrites)
             }
         }
     }
 
     /// Leaves the replicas, the keys and the leader of a disputed group where they are.
-    fn dispute(&self, action: &Action) -> Option<Hold> {
+    fn dispute(&self, action: &Action) -> Option<WaitReason> {
         let changed = action.changed_group().map(|group| (group, group));
         let (from, to) = changed.or(action.moved_between())?;
         let mut groups = [from, to].into_iter();
         let disputed = groups.find(|it| self.health.disputed.contains(it));
-        disputed.map(Hold::Disputed)
+        disputed.map(WaitReason::Disputed)
     }
 
     /// A move deletes keys from all replicas of its source, and a new leader learns of disputes only from the reports.
-    fn unknown_dispute(&self, action: &Action) -> Option<Hold> {
+    fn unknown_dispute(&self, action: &Action) -> Option<WaitReason> {
         action.moved_between()?;
-        self.health.awaits_reports.then_some(Hold::AwaitsReports)
+        self.health
+            .awaits_reports
+            .then_some(WaitReason::AwaitsReports)
     }
 
     /// Protects the layout of a directory that an operator has chosen, or that its transactions need.
-    fn pin(&self, proposal: &Proposal) -> Option<Hold> {
+    fn pin(&self, proposal: &Proposal) -> Option<WaitReason> {
         let target = proposal.action.split_target()?;
         let splits = self.catalog.splits();
         let is_split = !target.ranges.is_empty();
         match splits.directory(&target.prefix).map(|known| known.mode) {
-            Some(SplitMode::Pinned) if is_split => Some(Hold::Pinned),
+            Some(SplitMode::Pinned) if is_split => Some(WaitReason::Pinned),
             _ if !target.is_automatic => None,
-            Some(SplitMode::Pinned) => Some(Hold::Pinned),
-            Some(SplitMode::Manual) => Some(Hold::ManualRanges),
-            Some(SplitMode::Auto) | None if !splits.is_auto => Some(Hold::SplitsDisabled),
+            Some(SplitMode::Pinned) => Some(WaitReason::Pinned),
+            Some(SplitMode::Manual) => Some(WaitReason::ManualRanges),
+            Some(SplitMode::Auto) | None if !splits.is_auto => Some(WaitReason::SplitsDisabled),
             Some(SplitMode::Auto) | None => {
                 let vnode = self.catalog.cluster_map()?.vnode(&target.prefix);
                 (is_split && self.health.weights.colocated.contains(vnode))
-                    .then_some(Hold::Colocated)
+                    .then_some(WaitReason::Colocated)
             }
         }
     }
 
     /// Keeps automatic changes from disturbing an operator's plan, and from reversing an operator's moves.
-    fn operator_priority(&self, proposal: &Proposal) -> Option<Hold> {
+    fn operator_priority(&self, proposal: &Proposal) -> Option<WaitReason> {
         let Action::Command(command) = &proposal.action else {
             return None;
         };
@@ -198,16 +201,16 @@ impl<'a> Constraints<'a> {
             && !(proposal.policy == Policy::Replicas && self.waits_for_space(&plan.remaining))
             && !(proposal.policy == Policy::Colocation && self.waits_for_quorum(&plan.remaining))
         {
-            return Some(Hold::AppliedPlan(plan.id));
+            return Some(WaitReason::AppliedPlan(plan.id));
         }
         if let (Policy::Replicas, Command::ChangeReplicas(change)) = (proposal.policy, command) {
             let is_placed = self.catalog.has_manual_replicas(change.group);
-            return is_placed.then_some(Hold::ManualPlacement);
+            return is_placed.then_some(WaitReason::ManualPlacement);
         }
         let placed = &self.catalog.manual_vnodes()?.vnodes;
         let moves_placed =
             matches!(command, Command::BeginMove(it) if !it.vnodes.intersection(placed).is_empty());
-        (moves_placed || proposal.policy == Policy::Balance).then_some(Hold::ManualPlacement)
+        (moves_placed || proposal.policy == Policy::Balance).then_some(WaitReason::ManualPlacement)
     }
 
     /// Whether a plan has only vnode moves left, and all of them wait for a group without a quorum.
@@ -222,15 +225,15 @@ impl<'a> Constraints<'a> {
         let is_too_large = |planned: &PlannedMove| {
             let vnodes = self.health.weights.first(planned.vnodes.iter());
             let begin = Action::Command(Command::BeginMove(PlannedMove { vnodes, ..*planned }));
-            let hold = self.health.copy_hold(self.catalog, &self.pending, &begin);
-            matches!(hold, Some(Hold::CopyTooLarge { .. }))
+            let wait_reason = self.health.copy_hold(self.catalog, &self.pending, &begin);
+            matches!(wait_reason, Some(WaitReason::CopyTooLarge { .. }))
         };
         *steps == PlanSteps::of_moves(steps.moves.clone())
             && !self.pending.planned.is_empty()
             && self.pending.planned.iter().all(is_too_large)
     }
 
-    fn switch(&self, policy: Policy) -> Option<Hold> {
+    fn switch(&self, policy: Policy) -> Option<WaitReason> {
         if let Some(plan) = self.catalog.applied_plan().filter(|it| it.ignores_pause)
             && (matches!(policy, Policy::PlannedReplicas | Policy::PlannedMoves)
                 || (policy == Policy::Ranges && plan.remaining.has_range_moves))
@@ -240,24 +243,24 @@ impl<'a> Constraints<'a> {
         // The removal of groups continues, but must not keep every node busy.
         if policy == Policy::EmptyGroup && self.pending.is_paused {
             let is_busy = self.health.running_moves(&self.pending) >= CAUTIOUS_COPIES_MAX;
-            return is_busy.then_some(Hold::Waits(Condition::Move));
+            return is_busy.then_some(WaitReason::Waits(Condition::Move));
         }
         let stopped_by = policy.rules().stopped_by;
         if stopped_by == StoppedBy::PauseOrSetting && !self.limits.is_auto {
-            return Some(Hold::AutoDisabled);
+            return Some(WaitReason::AutoDisabled);
         }
-        (stopped_by >= StoppedBy::Pause && self.pending.is_paused).then_some(Hold::Paused)
+        (stopped_by >= StoppedBy::Pause && self.pending.is_paused).then_some(WaitReason::Paused)
     }
 
     /// A change that cannot finish would hold up the other changes of its groups.
-    fn fitness(&self, action: &Action) -> Option<Hold> {
+    fn fitness(&self, action: &Action) -> Option<WaitReason> {
         if let Some((from, to)) = action.moved_between() {
             let mut groups = [from, to].into_iter();
             let lacking = groups.find(|group| self.health.without_quorum.contains(group));
             let is_full = self.health.unready.contains(&to);
             return lacking
-                .map(Hold::NoQuorum)
-                .or(is_full.then_some(Hold::NoSpace(to)));
+                .map(WaitReason::NoQuorum)
+                .or(is_full.then_some(WaitReason::NoSpace(to)));
         }
         match action {
             Action::Transfer { to, .. } => self.absence(*to),
@@ -267,15 +270,15 @@ impl<'a> Constraints<'a> {
     }
 
     /// A membership change cannot proceed without a quorum. Only an operator may start it anyway.
-    fn lost_quorum(&self, action: &Action) -> Option<Hold> {
+    fn lost_quorum(&self, action: &Action) -> Option<WaitReason> {
         let Action::Command(Command::ChangeReplicas(change)) = action else {
             return None;
         };
         let is_lost = self.health.without_quorum.contains(&change.group);
-        is_lost.then_some(Hold::NoQuorum(change.group))
+        is_lost.then_some(WaitReason::NoQuorum(change.group))
     }
 
-    fn absence(&self, node: NodeId) -> Option<Hold> {
+    fn absence(&self, node: NodeId) -> Option<WaitReason> {
         self.catalog.node(node)?;
         self.health
             .barrier(node)
@@ -283,7 +286,7 @@ impl<'a> Constraints<'a> {
     }
 
     /// The catalog rejects an unknown group or node.
-    fn membership(&self, change: &ChangeReplicas) -> Option<Hold> {
+    fn membership(&self, change: &ChangeReplicas) -> Option<WaitReason> {
         let placement = self.catalog.placement();
         let mut groups = self.catalog.groups().chain(&placement);
         let group = groups.find(|it| it.id == change.group)?;
@@ -299,13 +302,13 @@ impl<'a> Constraints<'a> {
             }
             None => {
                 let needed = change.from.filter(|it| self.health.needs_voter(group, *it));
-                needed.map(|node| Hold::NeededVoter(group.id, node))
+                needed.map(|node| WaitReason::NeededVoter(group.id, node))
             }
         }
     }
 
     /// A node may have failed since the plan chose it, and a new leader does not know that yet.
-    fn planned_change(&self, proposal: &Proposal) -> Option<Hold> {
+    fn planned_change(&self, proposal: &Proposal) -> Option<WaitReason> {
         let Action::Command(Command::ChangeReplicas(change)) = &proposal.action else {
             return None;
         };
@@ -313,18 +316,21 @@ impl<'a> Constraints<'a> {
             return None;
         }
         if change.to.is_some() {
-            return self.health.awaits_reports.then_some(Hold::AwaitsReports);
+            return self
+                .health
+                .awaits_reports
+                .then_some(WaitReason::AwaitsReports);
         }
         let placement = self.catalog.placement();
         let mut groups = self.catalog.groups().chain(&placement);
         let group = groups.find(|it| it.id == change.group)?;
         if self.health.reporting.is_empty() {
-            return Some(Hold::AwaitsReports);
+            return Some(WaitReason::AwaitsReports);
         }
         let mut nodes = group.replicas.iter().map(|it| it.node);
         let silent =
             nodes.find(|it| Some(*it) != change.from && !self.health.reporting.contains(it));
-        silent.map(Hold::UnfitNode)
+        silent.map(WaitReason::UnfitNode)
     }
 
     fn is_in(&self, condition: Condition, action: &Action) -> bool {
@@ -376,22 +382,26 @@ impl<'a> Constraints<'a> {
             if groups.is_some_and(|(from, to)| blocked.contains(&from) || blocked.contains(&to)) {
                 return false;
             }
-            match (self.hold(proposal), &proposal.action) {
+            match (self.wait_reason(proposal), &proposal.action) {
                 (None, Action::Command(command)) => self.catalog.refusal(command).is_none(),
-                (Some(Hold::Delay(_) | Hold::Waits(Condition::ReplicaChange)), _) => true,
-                (hold, _) => hold.is_some_and(|it| it.is_queued() || it == Hold::AwaitsReports),
+                (Some(WaitReason::Delay(_) | WaitReason::Waits(Condition::ReplicaChange)), _) => {
+                    true
+                }
+                (wait_reason, _) => {
+                    wait_reason.is_some_and(|it| it.is_queued() || it == WaitReason::AwaitsReports)
+                }
             }
         })
     }
 
-    fn concurrency(&self, action: &Action) -> Option<Hold> {
+    fn concurrency(&self, action: &Action) -> Option<WaitReason> {
         if let Action::Command(Command::ChangeReplicas(change)) = action {
             return self.slots.change_hold(change, 0);
         }
         let (from, to) = action.moved_between()?;
         let target = self.catalog.group(to);
         if target.is_some_and(|it| it.state != GroupState::Active) {
-            return Some(Hold::Waits(Condition::GroupStart));
+            return Some(WaitReason::Waits(Condition::GroupStart));
         }
         self.slots.move_hold(from, to)
     }

@@ -8,7 +8,7 @@ use caucus_ring::{FormatLevel, GroupId, NodeId, Ring, Roles};
 use super::forecast::settled;
 use super::policy::Condition;
 use super::tests::{healthy, keep_group_count};
-use super::{Action, Decision, Health, Hold, Policy, Timers, forecast, schedule};
+use super::{Action, Decision, Health, Policy, Timers, WaitReason, forecast, schedule};
 use crate::catalog::{
     Catalog, ChangeId, ChangeReplicas, Command, NodeChange, PlanCommand, RegisterNode, ScaleGroups,
     StorageUuid,
@@ -45,7 +45,7 @@ impl ZonedCluster {
     }
 
     fn apply(&mut self, command: Command) {
-        self.catalog.apply(command).answer.unwrap();
+        self.catalog.apply(command).response.unwrap();
     }
 
     fn join(&mut self, ids: impl Iterator<Item = u32>) {
@@ -92,9 +92,9 @@ impl ZonedCluster {
         }
     }
 
-    fn holds(&self) -> Vec<Hold> {
+    fn holds(&self) -> Vec<WaitReason> {
         let (_, decisions) = next_change(&self.catalog, &self.health, self.limits);
-        decisions.iter().filter_map(|it| it.hold).collect()
+        decisions.iter().filter_map(|it| it.wait_reason).collect()
     }
 
     fn counts(&self) -> BTreeMap<NodeId, usize> {
@@ -163,20 +163,20 @@ fn a_repair_does_not_wait_for_a_leader_that_sends_a_replica_for_balancing() {
         to: Some(NodeId(13 + at as u32)),
         from: None,
     };
-    let hold = |cluster: &ZonedCluster, at, extra| {
+    let wait_reason = |cluster: &ZonedCluster, at, extra| {
         let (catalog, health) = (&cluster.catalog, &cluster.health);
         let slots = super::CopySlots::new(catalog, &catalog.pending(), health, cluster.limits);
         slots.change_hold(&change(at), extra)
     };
-    let full = Some(Hold::NodeLimit(
+    let full = Some(WaitReason::NodeLimit(
         NodeId(1),
         "balance.replica_changes_per_node",
     ));
     cluster.apply(Command::ChangeReplicas(change(0)));
-    assert_eq!(hold(&cluster, 1, 0), full);
-    assert_eq!(hold(&cluster, 1, super::REPAIR_SLOTS), None);
+    assert_eq!(wait_reason(&cluster, 1, 0), full);
+    assert_eq!(wait_reason(&cluster, 1, super::REPAIR_SLOTS), None);
     cluster.apply(Command::ChangeReplicas(change(1)));
-    assert_eq!(hold(&cluster, 2, super::REPAIR_SLOTS), full);
+    assert_eq!(wait_reason(&cluster, 2, super::REPAIR_SLOTS), full);
 }
 
 #[test]
@@ -189,14 +189,18 @@ fn the_cluster_wide_limits_apply_if_they_are_set_and_are_named() {
     for (mut changing, count) in [(lost, 2), (cluster.clone().with_returning_zone(), 1)] {
         assert_eq!(changing.start_wave().len(), count);
         let holds = changing.holds();
-        assert!(holds.contains(&Hold::Limit("balance.replica_changes")));
+        assert!(holds.contains(&WaitReason::Limit("balance.replica_changes")));
     }
     cluster.join(13..=24);
     cluster.start_wave();
     cluster.catalog = settled(&cluster.catalog);
     cluster.start_wave();
     assert_eq!(cluster.catalog.pending().moves.len(), 3);
-    assert!(cluster.holds().contains(&Hold::Limit("balance.moves")));
+    assert!(
+        cluster
+            .holds()
+            .contains(&WaitReason::Limit("balance.moves"))
+    );
 }
 
 #[test]
@@ -209,7 +213,7 @@ fn growth_adds_and_fills_groups_before_any_replica_moves() {
         assert!(
             cluster
                 .holds()
-                .contains(&Hold::Waits(Condition::Resharding))
+                .contains(&WaitReason::Waits(Condition::Resharding))
         );
         let plan = forecast(&cluster.catalog, &cluster.health, cluster.limits).steps;
         assert_eq!(plan.replicas, []);
@@ -242,7 +246,7 @@ fn a_new_leader_starts_few_copies_until_it_knows_their_sizes() {
     let mut returning = ZonedCluster::new(12, 24).with_returning_zone();
     returning.health.awaits_sizes = true;
     assert_eq!(returning.start_wave().len(), 2);
-    assert!(returning.holds().contains(&Hold::AwaitsReports));
+    assert!(returning.holds().contains(&WaitReason::AwaitsReports));
     let mut growing = ZonedCluster::new(12, 24);
     growing.join(13..=24);
     growing.start_wave();

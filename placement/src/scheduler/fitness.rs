@@ -8,7 +8,7 @@ use caucus_api::placement::NodeStatus;
 use caucus_planted as planted;
 use caucus_ring::{Group, NodeId, PendingChanges, ReplicaChange};
 
-use super::{Health, Hold};
+use super::{Health, WaitReason};
 use crate::catalog::Catalog;
 
 /// The reason why a quorum cannot rely on a live node.
@@ -78,14 +78,14 @@ impl Health {
     }
 
     /// Returns the reason why a node cannot receive any replica.
-    pub(crate) fn barrier(&self, node: NodeId) -> Option<Hold> {
+    pub(crate) fn barrier(&self, node: NodeId) -> Option<WaitReason> {
         if let Some(&old) = self.reserved.get(&node) {
-            Some(Hold::Reserved { new: node, old })
+            Some(WaitReason::Reserved { new: node, old })
         } else if !self.is_live(node) {
-            Some(Hold::UnfitNode(node))
+            Some(WaitReason::UnfitNode(node))
         } else {
             let is_full = self.impaired.get(&node) == Some(&NodeImpairment::Full);
-            is_full.then_some(Hold::Impaired(node, NodeImpairment::Full))
+            is_full.then_some(WaitReason::Impaired(node, NodeImpairment::Full))
         }
     }
 
@@ -96,7 +96,7 @@ impl Health {
         group: &Group,
         from: Option<NodeId>,
         to: NodeId,
-    ) -> Option<Hold> {
+    ) -> Option<WaitReason> {
         let impairment = *self.impaired.get(&to)?;
         let lacks_space = if let NodeImpairment::Low(free_bytes) = impairment {
             self.weights.group_bytes(catalog, group.id) > free_bytes
@@ -104,7 +104,7 @@ impl Health {
         } else {
             impairment == NodeImpairment::Full
         };
-        lacks_space.then_some(Hold::Impaired(to, impairment))
+        lacks_space.then_some(WaitReason::Impaired(to, impairment))
     }
 
     /// Returns the target of a running change, if it has run out of space.
@@ -120,15 +120,18 @@ impl Health {
     }
 
     /// Returns the reason why the cluster avoids a node.
-    pub(super) fn obstacle(&self, node: NodeId) -> Option<Hold> {
-        let impaired = self.impaired.get(&node).map(|it| Hold::Impaired(node, *it));
+    pub(super) fn obstacle(&self, node: NodeId) -> Option<WaitReason> {
+        let impaired = self
+            .impaired
+            .get(&node)
+            .map(|it| WaitReason::Impaired(node, *it));
         self.barrier(node).or(impaired).or_else(|| self.delay(node))
     }
 
-    fn delay(&self, node: NodeId) -> Option<Hold> {
+    fn delay(&self, node: NodeId) -> Option<WaitReason> {
         match self.overflowed.contains(&node) {
-            true => Some(Hold::Overflowed(node)),
-            false => self.awaits_reports.then_some(Hold::AwaitsReports),
+            true => Some(WaitReason::Overflowed(node)),
+            false => self.awaits_reports.then_some(WaitReason::AwaitsReports),
         }
     }
 
@@ -146,7 +149,7 @@ impl Health {
         pending: &PendingChanges,
         group: &Group,
         from: Option<NodeId>,
-    ) -> Vec<(NodeId, Option<Hold>)> {
+    ) -> Vec<(NodeId, Option<WaitReason>)> {
         let mut nodes = Vec::from_iter(catalog.nodes().map(|record| record.node.id));
         nodes.retain(|node| {
             catalog.can_hold(group.id, *node)
@@ -154,7 +157,7 @@ impl Health {
                 && !pending.draining.contains(node)
         });
         let has_choice = nodes.iter().any(|node| self.is_writable(*node));
-        let hold = |node: NodeId| match has_choice {
+        let wait_reason = |node: NodeId| match has_choice {
             true => self.obstacle(node),
             false => self
                 .barrier(node)
@@ -162,8 +165,9 @@ impl Health {
                 .or_else(|| self.delay(node)),
         };
         let bytes = self.weights.group_bytes(catalog, group.id);
-        let hold = |it: NodeId| hold(it).or_else(|| self.replica_hold(catalog, pending, it, bytes));
-        nodes.into_iter().map(|it| (it, hold(it))).collect()
+        let wait_reason =
+            |it: NodeId| wait_reason(it).or_else(|| self.replica_hold(catalog, pending, it, bytes));
+        nodes.into_iter().map(|it| (it, wait_reason(it))).collect()
     }
 
     /// Returns the nodes for new groups: all sound ones, and as many others without a barrier as the replication factor needs.

@@ -5,7 +5,7 @@ use std::mem::take;
 
 use caucus_ring::{GroupId, GroupState, PlannedMove, Vnode, VnodeSet};
 
-use super::{Constraints, Decision, Health, Hold, Policy, Timers, admit, proposals};
+use super::{Constraints, Decision, Health, Policy, Timers, WaitReason, admit, proposals};
 use crate::catalog::{
     Catalog, ChangeId, Command, MoveStep, PLAN_STEPS_MAX, PlanCommand, PlanSteps, RetireGroup,
     RulesStep, ScaleGroups,
@@ -94,7 +94,9 @@ pub(crate) fn forecast_until(
     // Groups that are still starting have no proposals yet.
     let constraints = Constraints::new(catalog, health, limits);
     let current = decisions(&start, health, &constraints, limits.is_auto);
-    let proceeds = current.iter().any(|it| it.hold.is_none_or(Hold::is_queued));
+    let proceeds = current
+        .iter()
+        .any(|it| it.wait_reason.is_none_or(WaitReason::is_queued));
     // A blocked change of the number of groups may have no steps, so only this text announces it.
     let is_relevant =
         |it: &&Decision| steps.changes() > 0 || !is_forecast(it.proposal.policy, false);
@@ -136,7 +138,7 @@ fn simulate(
                 empty_group(future, health, first.from, is_cancelled);
             }
             Some((_, command)) => {
-                if future.apply(command.clone()).answer.is_err() {
+                if future.apply(command.clone()).response.is_err() {
                     return;
                 }
                 record(command, steps);

@@ -56,7 +56,7 @@ fn a_cancelled_forecast_starts_no_further_round() {
 fn the_stages_follow_the_priorities_of_their_policies() {
     let (mut catalog, health) = doubled(256, 3);
     let removal = Command::EmptyGroup(GroupId(1), true);
-    catalog.apply(removal).answer.unwrap();
+    catalog.apply(removal).response.unwrap();
     join(&mut catalog, 7, 7);
     join(&mut catalog, 8, 8);
     let health = healthy(&catalog, &health.weights);

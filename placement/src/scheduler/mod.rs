@@ -11,7 +11,6 @@ mod admission;
 mod fitness;
 mod forecast;
 mod health;
-mod hold;
 mod overruns;
 mod policy;
 mod proposals;
@@ -20,6 +19,7 @@ mod shrink;
 mod slots;
 mod space;
 mod timers;
+mod wait_reason;
 mod zones;
 
 pub(crate) use admission::{Constraints, Decision, admit};
@@ -28,7 +28,6 @@ pub(crate) use forecast::forecast_until;
 #[cfg(test)]
 pub(crate) use forecast::{Forecast, forecast};
 pub(crate) use health::{Health, RangeMoveBytes};
-pub(crate) use hold::Hold;
 pub(crate) use overruns::CopyOverruns;
 pub(crate) use policy::{Action, Policy, Proposal};
 pub(crate) use repair::{abort_disputed_move, repair, repairs};
@@ -38,6 +37,7 @@ pub(crate) use slots::CopySlots;
 pub(crate) use slots::REPAIR_SLOTS;
 pub(crate) use space::DiskReserves;
 pub(crate) use timers::Timers;
+pub(crate) use wait_reason::WaitReason;
 
 use crate::catalog::Catalog;
 use crate::planner::PlannerLimits;

@@ -9,7 +9,7 @@ use caucus_ring::{GroupId, NodeId, PlannedMove, Ring, Vnode};
 
 use super::forecast::settled;
 use super::tests::{healthy, next_of};
-use super::{Decision, Health, Hold, Policy, Timers, forecast, schedule};
+use super::{Decision, Health, Policy, Timers, WaitReason, forecast, schedule};
 use crate::catalog::{
     Catalog, ChangeReplicas, Command, CommandOutput, MoveStep, NodeChange, PlanCommand, PlanSteps,
 };
@@ -36,7 +36,7 @@ fn apply(catalog: &mut Catalog, command: Command) -> u64 {
     assert_eq!(outcome.changed.catalog, before != catalog.encode());
     let stored = Catalog::decode(&catalog.encode(), catalog.ceiling());
     assert_eq!(stored.as_ref(), Ok(&*catalog));
-    match outcome.answer.unwrap() {
+    match outcome.response.unwrap() {
         CommandOutput::Moving(id) => id,
         _ => 0,
     }
@@ -290,7 +290,7 @@ fn manual_replica_moves_stay_for_an_hour_but_yield_to_a_drain() {
         let back = decisions
             .iter()
             .find(|it| it.proposal.policy == Policy::Replicas);
-        back.unwrap().hold == Some(Hold::ManualPlacement)
+        back.unwrap().wait_reason == Some(WaitReason::ManualPlacement)
     };
     assert_eq!(after_an_hour(&catalog), None, "the copies are running");
     catalog = settled(&catalog);

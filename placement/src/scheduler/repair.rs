@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use caucus_api::placement::plan_status::PlanOrigin;
 use caucus_ring::{Group, GroupId, GroupState, NodeId, PendingChanges};
 
-use super::{CopySlots, Health, Hold};
+use super::{CopySlots, Health, WaitReason};
 use crate::catalog::{Catalog, ChangeId, ChangeReplicas, Command, MoveStep};
 use crate::planner::{PlannerLimits, replica_counts};
 
@@ -49,7 +49,8 @@ pub(crate) fn abort_disputed_move(catalog: &Catalog, health: &Health) -> Option<
 /// Returns the first of the [`repairs`] that can start, and that the catalog accepts.
 pub(crate) fn repair(catalog: &Catalog, health: &Health, limits: PlannerLimits) -> Option<Command> {
     let mut all = repairs(catalog, health, limits);
-    let found = all.find(|(command, hold)| hold.is_none() && catalog.refusal(command).is_none());
+    let found = all
+        .find(|(command, wait_reason)| wait_reason.is_none() && catalog.refusal(command).is_none());
     found.map(|(command, _)| command)
 }
 
@@ -59,7 +60,7 @@ pub(crate) fn repairs<'a>(
     catalog: &'a Catalog,
     health: &'a Health,
     limits: PlannerLimits,
-) -> impl Iterator<Item = (Command, Option<Hold>)> + 'a {
+) -> impl Iterator<Item = (Command, Option<WaitReason>)> + 'a {
     let (pending, placement) = (catalog.pending(), catalog.placement());
     let slots = CopySlots::new(catalog, &pending, health, limits);
     let groups = Vec::from_iter(placement.iter().chain(catalog.groups()));
@@ -79,7 +80,9 @@ pub(crate) fn repairs<'a>(
     let mut awaited = BTreeSet::new();
     let changes = lacking.into_iter().filter_map(move |candidate| {
         let spare = health.spare_nodes(catalog, &pending, &candidate.group, candidate.from);
-        let spare = spare.into_iter().filter(|(_, hold)| hold.is_none());
+        let spare = spare
+            .into_iter()
+            .filter(|(_, wait_reason)| wait_reason.is_none());
         let spare = spare.map(|(node, _)| (node, counts.get(&node).copied().unwrap_or(0)));
         let mut spare = BTreeMap::from_iter(spare);
         let heir = candidate
@@ -99,14 +102,16 @@ pub(crate) fn repairs<'a>(
             to: Some(to),
             from: candidate.from,
         };
-        let mut hold = slots.repair_hold(&change);
+        let mut wait_reason = slots.repair_hold(&change);
         let mut nodes = slots.leader(change.group).into_iter().chain([to]);
-        match (candidate.is_urgent(), hold) {
-            (true, Some(Hold::NodeLimit(..))) => awaited.extend(nodes),
-            (false, None) if nodes.any(|it| awaited.contains(&it)) => hold = Some(Hold::Priority),
+        match (candidate.is_urgent(), wait_reason) {
+            (true, Some(WaitReason::NodeLimit(..))) => awaited.extend(nodes),
+            (false, None) if nodes.any(|it| awaited.contains(&it)) => {
+                wait_reason = Some(WaitReason::Priority)
+            }
             _ => {}
         }
-        Some((Command::ChangeReplicas(change), hold))
+        Some((Command::ChangeReplicas(change), wait_reason))
     });
     rollbacks.into_iter().chain(changes)
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use caucus_ring::{GroupId, NodeId, PendingChanges};
 
 use super::policy::Condition;
-use super::{Health, Hold};
+use super::{Health, WaitReason};
 use crate::catalog::{Catalog, ChangeReplicas};
 use crate::planner::PlannerLimits;
 
@@ -136,27 +136,27 @@ impl<'a> CopySlots<'a> {
     }
 
     /// Returns the limit that a repair, a drain or a rebuild would exceed.
-    pub(crate) fn repair_hold(&self, change: &ChangeReplicas) -> Option<Hold> {
+    pub(crate) fn repair_hold(&self, change: &ChangeReplicas) -> Option<WaitReason> {
         // A second snapshot for the same node would exceed the rate at which one sender loads it.
         let busy = change.to.filter(|node| !self.can_receive(*node));
-        let busy = busy.map(|node| Hold::NodeLimit(node, "balance.replica_changes_per_node"));
+        let busy = busy.map(|node| WaitReason::NodeLimit(node, "balance.replica_changes_per_node"));
         self.change_hold(change, REPAIR_SLOTS).or(busy)
     }
 
     /// Returns the limit that a membership change would exceed. Only a change with `extra` slots may take the cluster's last one.
-    pub(super) fn change_hold(&self, change: &ChangeReplicas, extra: usize) -> Option<Hold> {
+    pub(super) fn change_hold(&self, change: &ChangeReplicas, extra: usize) -> Option<WaitReason> {
         let shared = self
             .limits
             .replica_changes
             .saturating_sub(REPAIR_SLOTS - extra);
         if self.changes >= shared.max(1) {
-            return Some(Hold::Limit("balance.replica_changes"));
+            return Some(WaitReason::Limit("balance.replica_changes"));
         }
         if self.health.awaits_sizes && self.changes >= CAUTIOUS_COPIES_MAX {
-            return Some(Hold::AwaitsReports);
+            return Some(WaitReason::AwaitsReports);
         }
         if self.is_changing(change.group) {
-            return Some(Hold::Waits(Condition::ReplicaChange));
+            return Some(WaitReason::Waits(Condition::ReplicaChange));
         }
         let limit = self.limits.replica_changes_per_node.saturating_add(extra);
         let receiver = change.to.or(change.from);
@@ -164,7 +164,7 @@ impl<'a> CopySlots<'a> {
         let full = receiver
             .filter(|node| self.receiving.of(*node) >= limit)
             .or(sender.filter(|node| self.sending.of(*node) >= limit));
-        full.map(|node| Hold::NodeLimit(node, "balance.replica_changes_per_node"))
+        full.map(|node| WaitReason::NodeLimit(node, "balance.replica_changes_per_node"))
     }
 
     /// Whether a move would share a group or a node with a membership change, which has priority.
@@ -176,20 +176,20 @@ impl<'a> CopySlots<'a> {
     }
 
     /// Returns the limit that a move would exceed.
-    pub(super) fn move_hold(&self, from: GroupId, to: GroupId) -> Option<Hold> {
+    pub(super) fn move_hold(&self, from: GroupId, to: GroupId) -> Option<WaitReason> {
         let mut groups = [from, to].into_iter();
         if let Some(busy) = groups.find(|it| self.moving_groups.contains_key(it)) {
-            return Some(Hold::BusyGroup(busy));
+            return Some(WaitReason::BusyGroup(busy));
         }
         if self.moves >= self.limits.moves {
-            return Some(Hold::Limit("balance.moves"));
+            return Some(WaitReason::Limit("balance.moves"));
         }
         if self.health.awaits_sizes && self.moves >= CAUTIOUS_COPIES_MAX {
-            return Some(Hold::AwaitsReports);
+            return Some(WaitReason::AwaitsReports);
         }
         let mut nodes = self.nodes_of_move(from, to).into_iter();
         let full = nodes.find(|node| self.moving.of(*node) >= self.limits.moves_per_node);
-        full.map(|node| Hold::NodeLimit(node, "balance.moves_per_node"))
+        full.map(|node| WaitReason::NodeLimit(node, "balance.moves_per_node"))
     }
 
     /// Whether the running changes leave room for a membership change that is not a repair.

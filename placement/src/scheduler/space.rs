@@ -7,7 +7,7 @@ use caucus_api::placement::NodeStatus;
 use caucus_ring::{GroupId, NodeId, PendingChanges, VnodeMove};
 
 use super::policy::Condition;
-use super::{Action, Health, Hold, NodeImpairment};
+use super::{Action, Health, NodeImpairment, WaitReason};
 use crate::catalog::{Catalog, Command, SplitCommand};
 
 /// The default of `storage.free_space_reserve_bytes`. The engine limits it to a quarter of the disk.
@@ -60,7 +60,7 @@ impl Health {
         catalog: &Catalog,
         pending: &PendingChanges,
         action: &Action,
-    ) -> Option<Hold> {
+    ) -> Option<WaitReason> {
         let (to, bytes) = match action {
             Action::Command(Command::BeginMove(begun)) => {
                 (begun.to, self.weights.bytes_of(begun.vnodes.iter()))
@@ -84,7 +84,7 @@ impl Health {
             let room = *self.headroom.get(&node)?;
             self.shortage(catalog, pending, (node, room), with_log(bytes))
         });
-        holds.min_by_key(|hold| hold.is_temporary())
+        holds.min_by_key(|wait_reason| wait_reason.is_temporary())
     }
 
     /// Returns the hold of a new replica of this size that does not fit on `node`.
@@ -94,7 +94,7 @@ impl Health {
         pending: &PendingChanges,
         node: NodeId,
         bytes: u64,
-    ) -> Option<Hold> {
+    ) -> Option<WaitReason> {
         let mut room = *self.headroom.get(&node)?;
         // A low disk is the last resort. Its copy is rolled back once the free space is less than the replica's size.
         if let Some(NodeImpairment::Low(free_bytes)) = self.impaired.get(&node) {
@@ -119,14 +119,14 @@ impl Health {
         pending: &PendingChanges,
         (node, room): (NodeId, u64),
         bytes: u64,
-    ) -> Option<Hold> {
+    ) -> Option<WaitReason> {
         if bytes == 0 {
             return None;
         }
         let factor = self.estimate_factors.get(&node).copied().unwrap_or(1);
         let Some(left) = (room / factor).checked_sub(bytes) else {
             let bytes = bytes.saturating_mul(factor);
-            return Some(Hold::CopyTooLarge { node, bytes });
+            return Some(WaitReason::CopyTooLarge { node, bytes });
         };
         let replica = |id: GroupId| catalog.group(id)?.replica_on(node).map(|it| it.id);
         let mut joining = 0;
@@ -142,8 +142,8 @@ impl Health {
             }
         }
         if joining > left {
-            return Some(Hold::Waits(Condition::ReplicaChange));
+            return Some(WaitReason::Waits(Condition::ReplicaChange));
         }
-        (joining + moving > left).then_some(Hold::Waits(Condition::Move))
+        (joining + moving > left).then_some(WaitReason::Waits(Condition::Move))
     }
 }

@@ -7,7 +7,7 @@ use caucus_ring::{GroupId, NodeId, Ring, Vnode};
 
 use super::policy::Condition;
 use super::tests::{healthy, vnode_move};
-use super::{Constraints, CopyOverruns, DiskReserves, Health, Hold, Policy, Proposal, admit};
+use super::{Constraints, CopyOverruns, DiskReserves, Health, Policy, Proposal, WaitReason, admit};
 use crate::catalog::{Catalog, ChangeReplicas, Command, PlanCommand, PlanSteps};
 use crate::planner::tests::serving;
 use crate::planner::{PlannerLimits, VnodeLoad, Weights};
@@ -29,18 +29,27 @@ fn sized(catalog: &Catalog, bytes: u64, headroom: u64) -> Health {
     }
 }
 
-fn hold(catalog: &Catalog, health: &Health, policy: Policy, command: Command) -> Option<Hold> {
+fn wait_reason(
+    catalog: &Catalog,
+    health: &Health,
+    policy: Policy,
+    command: Command,
+) -> Option<WaitReason> {
     let limits = PlannerLimits {
         moves: 2,
         ..PlannerLimits::default()
     };
-    Constraints::new(catalog, health, limits).hold(&Proposal::new(policy, String::new(), command))
+    Constraints::new(catalog, health, limits).wait_reason(&Proposal::new(
+        policy,
+        String::new(),
+        command,
+    ))
 }
 
 #[test]
 fn a_move_needs_space_for_its_data_and_its_log() {
     let catalog = serving(64, 4);
-    let too_large = |bytes| Some(Hold::CopyTooLarge { node: NODE, bytes });
+    let too_large = |bytes| Some(WaitReason::CopyTooLarge { node: NODE, bytes });
     for (size, headroom, expected) in [
         (10, 20, None),
         (10, 19, too_large(20 * MIB)),
@@ -49,7 +58,8 @@ fn a_move_needs_space_for_its_data_and_its_log() {
         (0, 0, None),
     ] {
         let mut health = sized(&catalog, size * MIB, headroom * MIB);
-        let of = |it: &Health, policy| hold(&catalog, it, policy, vnode_move(&catalog, 1, 2));
+        let of =
+            |it: &Health, policy| wait_reason(&catalog, it, policy, vnode_move(&catalog, 1, 2));
         assert_eq!(of(&health, Policy::PlannedMoves), expected);
         assert_eq!(of(&health, Policy::Operator), None);
         health.headroom.clear();
@@ -60,10 +70,10 @@ fn a_move_needs_space_for_its_data_and_its_log() {
 #[test]
 fn a_running_copy_to_the_same_node_counts() {
     let mut catalog = serving(64, 4);
-    catalog.apply(vnode_move(&catalog, 1, 2)).answer.unwrap();
-    for (headroom, expected) in [(40, None), (39, Some(Hold::Waits(Condition::Move)))] {
+    catalog.apply(vnode_move(&catalog, 1, 2)).response.unwrap();
+    for (headroom, expected) in [(40, None), (39, Some(WaitReason::Waits(Condition::Move)))] {
         let (health, command) = (sized(&catalog, 10, headroom), vnode_move(&catalog, 3, 4));
-        let found = hold(&catalog, &health, Policy::PlannedMoves, command);
+        let found = wait_reason(&catalog, &health, Policy::PlannedMoves, command);
         assert_eq!(found, expected);
     }
 }
@@ -76,8 +86,8 @@ fn a_plan_that_waits_for_space_lets_replicas_move() {
         panic!("the command does not start a vnode move");
     };
     let apply = PlanCommand::Apply(catalog.epoch(), PlanSteps::of_moves(vec![step]));
-    catalog.apply(Command::Plans(apply)).answer.unwrap();
-    let applied = Some(Hold::AppliedPlan(catalog.applied_plan().unwrap().id));
+    catalog.apply(Command::Plans(apply)).response.unwrap();
+    let applied = Some(WaitReason::AppliedPlan(catalog.applied_plan().unwrap().id));
     // The catalog, rather than admission, validates the node.
     let change = Command::ChangeReplicas(ChangeReplicas {
         group: GroupId(3),
@@ -85,7 +95,7 @@ fn a_plan_that_waits_for_space_lets_replicas_move() {
         from: Some(NODE),
     });
     let (roomy, full) = (sized(&catalog, 10, 20), sized(&catalog, 10, 19));
-    let of = |health: &Health, policy| hold(&catalog, health, policy, change.clone());
+    let of = |health: &Health, policy| wait_reason(&catalog, health, policy, change.clone());
     assert_eq!(of(&roomy, Policy::Replicas), applied);
     assert_eq!(of(&full, Policy::Replicas), None);
     assert_eq!(of(&full, Policy::FillGroups), applied);
@@ -127,7 +137,7 @@ fn a_low_disk_reveals_its_reserve_until_the_node_restarts() {
 #[test]
 fn a_copy_that_has_exceeded_its_estimate_waits_for_more_space() {
     let (idle, mut moving) = (serving(64, 4), serving(64, 4));
-    moving.apply(vnode_move(&idle, 1, 2)).answer.unwrap();
+    moving.apply(vnode_move(&idle, 1, 2)).response.unwrap();
     let mut overruns = CopyOverruns::default();
     let mut report = |catalog: &Catalog, (free, stored): (u64, u64), hours: u64| {
         let about = NodeStatus {
@@ -140,7 +150,7 @@ fn a_copy_that_has_exceeded_its_estimate_waits_for_more_space() {
         let mut health = sized(&idle, 10 * MIB, 50 * MIB);
         health.estimate_factors = overruns.factors();
         let command = vnode_move(&idle, 1, 2);
-        hold(&idle, &health, Policy::PlannedMoves, command)
+        wait_reason(&idle, &health, Policy::PlannedMoves, command)
     };
     let (empty, filled_by_others, filled_by_store) = ((114, 0), (60, 5), (60, 54));
     for (catalog, disk) in [
@@ -160,7 +170,7 @@ fn a_copy_that_has_exceeded_its_estimate_waits_for_more_space() {
     }
     // The abort precedes the report of the second overrun.
     let (node, bytes) = (NODE, 80 * MIB);
-    let too_large = Some(Hold::CopyTooLarge { node, bytes });
+    let too_large = Some(WaitReason::CopyTooLarge { node, bytes });
     assert_eq!(report(&idle, filled_by_store, 0), too_large);
     assert_eq!(report(&idle, empty, 23), too_large);
     assert_eq!(report(&idle, empty, 24), None);

@@ -41,7 +41,7 @@ pub(crate) fn next_of(
 pub(crate) fn keep_group_count(catalog: &mut Catalog) {
     for is_emptied in [true, false] {
         let command = Command::EmptyGroup(GroupId(1), is_emptied);
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
     }
 }
 
@@ -56,8 +56,10 @@ fn holds<const N: usize>(
     policies: [Policy; N],
     command: &Command,
     constraints: &Constraints<'_>,
-) -> [Option<Hold>; N] {
-    policies.map(|policy| constraints.hold(&Proposal::new(policy, String::new(), command.clone())))
+) -> [Option<WaitReason>; N] {
+    policies.map(|policy| {
+        constraints.wait_reason(&Proposal::new(policy, String::new(), command.clone()))
+    })
 }
 
 const MOVERS: [Policy; 4] = [
@@ -88,10 +90,10 @@ fn switches_stop_only_their_policies() {
     assert_eq!(with(&catalog, true), [None; 4]);
     assert_eq!(
         with(&catalog, false),
-        [None, None, None, Some(Hold::AutoDisabled)]
+        [None, None, None, Some(WaitReason::AutoDisabled)]
     );
-    catalog.apply(Command::Pause(true)).answer.unwrap();
-    let paused = Some(Hold::Paused);
+    catalog.apply(Command::Pause(true)).response.unwrap();
+    let paused = Some(WaitReason::Paused);
     assert_eq!(with(&catalog, true), [None, None, paused, paused]);
 }
 
@@ -103,7 +105,7 @@ fn a_delayed_deposition_holds_back_new_moves() {
     let constraints = Constraints::new(&catalog, &health, PlannerLimits::default());
     let found = holds(MOVERS, &vnode_move(&catalog, 1, 2), &constraints);
     // The next attempt of the deposition aborts an operator's move.
-    let held = Some(Hold::Following);
+    let held = Some(WaitReason::Following);
     assert_eq!(found, [None, held, held, held]);
 }
 
@@ -118,11 +120,17 @@ fn unfit_groups_and_nodes_hold_back_operators_too() {
     let (group, to, from) = (GroupId(1), Some(NodeId(2)), None);
     for (command, expected) in [
         (vnode_move(&catalog, 3, 1), None),
-        (vnode_move(&catalog, 1, 3), Some(Hold::NoSpace(GroupId(3)))),
-        (vnode_move(&catalog, 4, 1), Some(Hold::NoQuorum(GroupId(4)))),
+        (
+            vnode_move(&catalog, 1, 3),
+            Some(WaitReason::NoSpace(GroupId(3))),
+        ),
+        (
+            vnode_move(&catalog, 4, 1),
+            Some(WaitReason::NoQuorum(GroupId(4))),
+        ),
         (
             Command::ChangeReplicas(ChangeReplicas { group, to, from }),
-            Some(Hold::UnfitNode(NodeId(2))),
+            Some(WaitReason::UnfitNode(NodeId(2))),
         ),
     ] {
         assert_eq!(holds(MOVERS, &command, &constraints), [expected; 4]);
@@ -132,9 +140,9 @@ fn unfit_groups_and_nodes_hold_back_operators_too() {
 #[test]
 fn a_running_move_holds_back_its_groups_and_counts_towards_the_limit() {
     let mut catalog = serving(64, 4);
-    catalog.apply(vnode_move(&catalog, 1, 2)).answer.unwrap();
+    catalog.apply(vnode_move(&catalog, 1, 2)).response.unwrap();
     let health = healthy(&catalog, &Weights::default());
-    let hold = |policy, (from, to), moves| {
+    let wait_reason = |policy, (from, to), moves| {
         let limits = PlannerLimits {
             moves,
             ..PlannerLimits::default()
@@ -142,25 +150,28 @@ fn a_running_move_holds_back_its_groups_and_counts_towards_the_limit() {
         let constraints = Constraints::new(&catalog, &health, limits);
         holds([policy], &vnode_move(&catalog, from, to), &constraints)[0]
     };
-    assert_eq!(hold(Policy::Colocation, (3, 4), 2), None);
+    assert_eq!(wait_reason(Policy::Colocation, (3, 4), 2), None);
     assert_eq!(
-        hold(Policy::Colocation, (3, 2), 2),
-        Some(Hold::BusyGroup(GroupId(2)))
+        wait_reason(Policy::Colocation, (3, 2), 2),
+        Some(WaitReason::BusyGroup(GroupId(2)))
     );
     assert_eq!(
-        hold(Policy::Colocation, (3, 4), 1),
-        Some(Hold::Limit("balance.moves"))
+        wait_reason(Policy::Colocation, (3, 4), 1),
+        Some(WaitReason::Limit("balance.moves"))
     );
     assert_eq!(
-        hold(Policy::Balance, (3, 4), 2),
-        Some(Hold::Waits(Condition::Move))
+        wait_reason(Policy::Balance, (3, 4), 2),
+        Some(WaitReason::Waits(Condition::Move))
     );
 }
 
 #[test]
 fn the_stuck_changes_of_a_lost_group_hold_back_no_other_group() {
     let mut catalog = serving(64, 4);
-    catalog.apply(registered(4, Roles::ALL, "")).answer.unwrap();
+    catalog
+        .apply(registered(4, Roles::ALL, ""))
+        .response
+        .unwrap();
     let replica_move = |group| {
         Command::ChangeReplicas(ChangeReplicas {
             group: GroupId(group),
@@ -169,38 +180,38 @@ fn the_stuck_changes_of_a_lost_group_hold_back_no_other_group() {
         })
     };
     for command in [vnode_move(&catalog, 1, 2), replica_move(1)] {
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
     }
     let limits = PlannerLimits {
         moves: 1,
         replica_changes: 1,
         ..PlannerLimits::default()
     };
-    let hold = |health: &Health, policy, command: Command| {
+    let wait_reason = |health: &Health, policy, command: Command| {
         let constraints = Constraints::new(&catalog, health, limits);
         holds([policy], &command, &constraints)[0]
     };
     let unrelated = |health: &Health| {
         [
-            hold(health, Policy::PlannedMoves, vnode_move(&catalog, 3, 4)),
-            hold(health, Policy::EmptyGroup, vnode_move(&catalog, 3, 4)),
-            hold(health, Policy::Replicas, replica_move(3)),
+            wait_reason(health, Policy::PlannedMoves, vnode_move(&catalog, 3, 4)),
+            wait_reason(health, Policy::EmptyGroup, vnode_move(&catalog, 3, 4)),
+            wait_reason(health, Policy::Replicas, replica_move(3)),
         ]
     };
     let mut health = healthy(&catalog, &Weights::default());
-    let waits = Some(Hold::Waits(Condition::ReplicaChange));
-    let limit = Some(Hold::Limit("balance.replica_changes"));
+    let waits = Some(WaitReason::Waits(Condition::ReplicaChange));
+    let limit = Some(WaitReason::Limit("balance.replica_changes"));
     assert_eq!(unrelated(&health), [waits, waits, limit]);
 
     health.without_quorum = [GroupId(1)].into();
     assert_eq!(unrelated(&health), [None; 3]);
     assert_eq!(
-        hold(&health, Policy::PlannedMoves, vnode_move(&catalog, 3, 2)),
-        Some(Hold::BusyGroup(GroupId(2)))
+        wait_reason(&health, Policy::PlannedMoves, vnode_move(&catalog, 3, 2)),
+        Some(WaitReason::BusyGroup(GroupId(2)))
     );
     assert_eq!(
-        hold(&health, Policy::Replicas, replica_move(1)),
-        Some(Hold::NoQuorum(GroupId(1)))
+        wait_reason(&health, Policy::Replicas, replica_move(1)),
+        Some(WaitReason::NoQuorum(GroupId(1)))
     );
 
     // Only the lost group has a replica on node 4.
@@ -226,15 +237,15 @@ fn the_other_groups_balance_and_colocate_beside_the_stuck_plan_of_a_lost_group()
     let vnodes: VnodeSet = owned.map(|(vnode, _)| vnode).skip(1).collect();
     let (from, to) = (GroupId(3), GroupId(4));
     let skew = Command::BeginMove(PlannedMove { from, to, vnodes });
-    catalog.apply(skew).answer.unwrap();
+    catalog.apply(skew).response.unwrap();
     catalog = super::forecast::settled(&catalog);
-    catalog.apply(vnode_move(&catalog, 1, 2)).answer.unwrap();
+    catalog.apply(vnode_move(&catalog, 1, 2)).response.unwrap();
     let Command::BeginMove(queued) = vnode_move(&catalog, 5, 1) else {
         panic!("the command begins a move");
     };
     let (epoch, moves) = (catalog.epoch(), vec![queued.clone()]);
     let plan = Command::Plan(Plan { epoch, moves });
-    catalog.apply(plan).answer.unwrap();
+    catalog.apply(plan).response.unwrap();
 
     let ring = Ring::shared(64).unwrap();
     let weights = Weights::new(&ring, &BTreeMap::new(), &[], 5);
@@ -247,7 +258,10 @@ fn the_other_groups_balance_and_colocate_beside_the_stuck_plan_of_a_lost_group()
             &constraints,
         )[0]
     };
-    assert_eq!(colocation(&health), Some(Hold::Waits(Condition::Plan)));
+    assert_eq!(
+        colocation(&health),
+        Some(WaitReason::Waits(Condition::Plan))
+    );
     assert_eq!(next_of(&[Policy::Balance], &catalog, &health, limits), None);
 
     health.without_quorum = [GroupId(1)].into();
@@ -260,7 +274,7 @@ fn the_other_groups_balance_and_colocate_beside_the_stuck_plan_of_a_lost_group()
         health.timers.record(&catalog, &before, &decisions);
     }
     let plan = next_of(&[Policy::Balance], &catalog, &health, limits).unwrap();
-    catalog.apply(plan).answer.unwrap();
+    catalog.apply(plan).response.unwrap();
     let mut planned = catalog.pending().planned;
     assert_eq!(planned.pop(), Some(queued));
     assert!(!planned.is_empty());
@@ -270,7 +284,7 @@ fn the_other_groups_balance_and_colocate_beside_the_stuck_plan_of_a_lost_group()
 #[test]
 fn an_overdue_move_frees_its_slot_only_during_an_outage() {
     let mut catalog = serving(64, 5);
-    catalog.apply(vnode_move(&catalog, 1, 2)).answer.unwrap();
+    catalog.apply(vnode_move(&catalog, 1, 2)).response.unwrap();
     let mut health = healthy(&catalog, &Weights::default());
     let mut running_at = |lost: &[GroupId], seconds| {
         health.without_quorum = lost.iter().copied().collect();
@@ -278,7 +292,7 @@ fn an_overdue_move_frees_its_slot_only_during_an_outage() {
         // A restart keeps the timer.
         for number in catalog.pending().moves.into_keys() {
             let restart = Command::StepMove(number, MoveStep::Again);
-            catalog.apply(restart).answer.unwrap();
+            catalog.apply(restart).response.unwrap();
         }
         health.running_moves(&catalog.pending())
     };
@@ -311,7 +325,7 @@ fn a_round_admits_one_command_and_one_transfer_per_node() {
     let constraints = Constraints::new(&catalog, &health, PlannerLimits::default());
     let admitted = admit(proposals, &constraints)
         .into_iter()
-        .filter(|it| it.hold.is_none());
+        .filter(|it| it.wait_reason.is_none());
     let admitted = Vec::from_iter(admitted.map(|it| it.proposal.policy));
     assert_eq!(
         admitted,
@@ -328,20 +342,20 @@ fn a_delay_restarts_with_another_proposal_and_a_cooldown_follows_a_change() {
             delay_key,
             ..Proposal::new(policy, String::new(), Command::Pause(false))
         };
-        let hold = timers.hold(&proposal);
+        let wait_reason = timers.wait_reason(&proposal);
         timers.record(
             &catalog,
             &Health::default(),
             &[Decision {
                 proposal,
-                hold,
+                wait_reason,
                 refusal: None,
             }],
         );
-        if hold.is_none() {
+        if wait_reason.is_none() {
             timers.start_cooldown(policy);
         }
-        hold.is_none()
+        wait_reason.is_none()
     };
     let samples = [(4, 0), (4, 59), (5, 60), (5, 119), (5, 120)];
     let results = samples.map(|(nodes, at)| is_due(Policy::AddGroups, Some(nodes), at));
@@ -365,7 +379,7 @@ fn expired_at(timers: &mut Timers, catalog: &Catalog, seconds: u64) -> Option<Co
 #[test]
 fn a_rule_change_expires_but_not_while_vnodes_move() {
     let (mut catalog, mut timers) = (serving(64, 4), Timers::default());
-    catalog.apply(vnode_move(&catalog, 1, 2)).answer.unwrap();
+    catalog.apply(vnode_move(&catalog, 1, 2)).response.unwrap();
     let entry = RuleEntry {
         prefix: b"/a/".to_vec(),
         rule: Rule::WholeKey,
@@ -374,7 +388,7 @@ fn a_rule_change_expires_but_not_while_vnodes_move() {
         expected_version: 0,
         entries: vec![entry],
     };
-    catalog.apply(Command::SetRules(set)).answer.unwrap();
+    catalog.apply(Command::SetRules(set)).response.unwrap();
     assert_eq!(
         [0, 9].map(|at| expired_at(&mut timers, &catalog, at)),
         [None, None]
@@ -382,7 +396,7 @@ fn a_rule_change_expires_but_not_while_vnodes_move() {
     for number in catalog.pending().moves.into_keys() {
         catalog
             .apply(Command::StepMove(number, MoveStep::Abort))
-            .answer
+            .response
             .unwrap();
     }
     let results = [10, 12, 13].map(|at| expired_at(&mut timers, &catalog, at));
@@ -403,14 +417,14 @@ fn the_closing_scan_of_a_rule_change_has_its_own_timeout() {
         expected_version: 0,
         entries: vec![entry],
     };
-    catalog.apply(Command::SetRules(set)).answer.unwrap();
+    catalog.apply(Command::SetRules(set)).response.unwrap();
     assert_eq!(expired_at(&mut timers, &catalog, 0), None);
     let step = RulesStep::Done {
         is_closed: false,
         group: GroupId(1),
         highest: Revision(1),
     };
-    catalog.apply(Command::StepRules(1, step)).answer.unwrap();
+    catalog.apply(Command::StepRules(1, step)).response.unwrap();
     assert!(catalog.pending().rules.change.unwrap().is_closing);
     assert_eq!(
         [2, 4, 5].map(|at| expired_at(&mut timers, &catalog, at)),
@@ -424,7 +438,7 @@ fn a_stop_reservation_expires_after_its_last_renewal() {
     for times in [[0, 59], [60, 119]] {
         catalog
             .apply(Command::ReserveStop(NodeId(1), 60))
-            .answer
+            .response
             .unwrap();
         assert_eq!(
             times.map(|at| expired_at(&mut timers, &catalog, at)),
@@ -440,22 +454,22 @@ fn a_dispute_holds_and_aborts_all_key_moves_except_direct_ones() {
     let (mut catalog, limits) = (serving(64, 4), PlannerLimits::default());
     let mut health = healthy(&catalog, &Weights::default());
     health.disputed = [GroupId(1)].into();
-    let held = Some(Hold::Disputed(GroupId(1)));
+    let held = Some(WaitReason::Disputed(GroupId(1)));
     for (from, to) in [(1, 2), (2, 1)] {
         let constraints = Constraints::new(&catalog, &health, limits);
         let found = holds(MOVERS, &vnode_move(&catalog, from, to), &constraints);
         assert_eq!(found, [None, held, held, held]);
     }
     let begin = vnode_move(&catalog, 1, 2);
-    catalog.apply(begin.clone()).answer.unwrap();
+    catalog.apply(begin.clone()).response.unwrap();
     let (abort, _) = crate::controller::next_change(&catalog, &health, limits);
-    catalog.apply(abort.unwrap()).answer.unwrap();
+    catalog.apply(abort.unwrap()).response.unwrap();
     assert!(catalog.pending().moves.is_empty());
     let Command::BeginMove(step) = begin else {
         panic!("not a move");
     };
     let direct = Command::Plans(PlanCommand::MoveVnodes(step));
-    catalog.apply(direct).answer.unwrap();
+    catalog.apply(direct).response.unwrap();
     assert_eq!(abort_disputed_move(&catalog, &health), None);
 }
 
@@ -470,5 +484,5 @@ fn no_leader_moves_without_automatic_balancing() {
     let constraints = Constraints::new(&catalog, &health, limits);
     let policies = [Policy::OracleZone, Policy::LeaderZone, Policy::Leaders];
     let found = holds(policies, &Command::Pause(false), &constraints);
-    assert_eq!(found, [Some(Hold::AutoDisabled); 3]);
+    assert_eq!(found, [Some(WaitReason::AutoDisabled); 3]);
 }

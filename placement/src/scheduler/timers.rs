@@ -6,7 +6,7 @@ use std::time::Duration;
 use caucus_api::placement::plan_status::PlanOrigin;
 use caucus_ring::{GroupId, NodeId, RulesChange, VnodeMove};
 
-use super::{Action, Decision, Health, Hold, Policy, Proposal};
+use super::{Action, Decision, Health, Policy, Proposal, WaitReason};
 use crate::catalog::{Catalog, Command, PlanCommand, RulesStep};
 
 /// The timeout of each scan of a routing rule change. The second scan freezes vnodes.
@@ -137,12 +137,12 @@ impl Timers {
         self.acted_at.insert(policy, self.now);
     }
 
-    pub(super) fn hold(&self, proposal: &Proposal) -> Option<Hold> {
+    pub(super) fn wait_reason(&self, proposal: &Proposal) -> Option<WaitReason> {
         let rules = proposal.policy.rules();
         let is_recent = |at: Duration, period| !self.are_ignored && self.now < at + period;
         let since = self.since(Timed::Proposal(proposal.policy), proposal.delay_key);
         if is_recent(since, rules.delay) {
-            return Some(Hold::Delay(rules.delay));
+            return Some(WaitReason::Delay(rules.delay));
         }
         let mut acted_at = self.acted_at.get(&proposal.policy);
         if let (Policy::Leaders, Action::Transfer { from, to, .. }) =
@@ -152,14 +152,14 @@ impl Timers {
             let is_busy =
                 |node: &&NodeId| last(node).is_some_and(|it| is_recent(it.1, TRANSFER_REPORT_TIME));
             if let Some(node) = [from, to].into_iter().find(is_busy) {
-                return Some(Hold::RecentTransfer(*node));
+                return Some(WaitReason::RecentTransfer(*node));
             }
             // A transfer that is still wanted has failed, and each attempt pauses the group's writes.
             acted_at = last(from)
                 .filter(|it| it.0 == proposal.action)
                 .map(|it| &it.1);
         }
-        is_recent(*acted_at?, rules.cooldown).then_some(Hold::Cooldown(rules.cooldown))
+        is_recent(*acted_at?, rules.cooldown).then_some(WaitReason::Cooldown(rules.cooldown))
     }
 
     fn since(&self, timed: Timed, key: Option<u64>) -> Duration {

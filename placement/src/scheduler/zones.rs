@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use caucus_ring::{GroupId, NodeId};
 
-use super::{Action, Health, Hold, Policy, Proposal};
+use super::{Action, Health, Policy, Proposal, WaitReason};
 use crate::catalog::{Catalog, Command};
 use crate::planner;
 
@@ -35,7 +35,7 @@ impl Health {
     }
 
     /// Holds back an automatic move to a node that has its final share of the replicas, while its zone is partly down.
-    pub(super) fn zone_hold(&self, catalog: &Catalog, proposal: &Proposal) -> Option<Hold> {
+    pub(super) fn zone_hold(&self, catalog: &Catalog, proposal: &Proposal) -> Option<WaitReason> {
         let (Policy::Replicas, Action::Command(Command::ChangeReplicas(change))) =
             (proposal.policy, &proposal.action)
         else {
@@ -44,7 +44,7 @@ impl Health {
         let to = change.to.filter(|_| change.group != GroupId::PLACEMENT)?;
         let share = *self.final_shares(catalog).get(&to)?;
         let counts = planner::replica_counts(catalog, &catalog.pending());
-        (counts.get(&to).copied().unwrap_or(0) >= share).then_some(Hold::ZonePartlyDown(to))
+        (counts.get(&to).copied().unwrap_or(0) >= share).then_some(WaitReason::ZonePartlyDown(to))
     }
 
     /// Returns the final number of replicas of each node whose zone is partly down, and still has time to return in full.
@@ -88,7 +88,10 @@ mod tests {
         };
         health.usable.retain(|node| !ZONE.contains(node));
         let groups = planner::initial(&catalog, &health.usable).unwrap();
-        catalog.apply(Command::CreateGroups(groups)).answer.unwrap();
+        catalog
+            .apply(Command::CreateGroups(groups))
+            .response
+            .unwrap();
         (settled(&catalog), health)
     }
 
@@ -98,7 +101,7 @@ mod tests {
         let (before, limits) = (health.clone(), PlannerLimits::default());
         health.timers.record(catalog, &before, &[]);
         while let Some(command) = next_of(&[Policy::Replicas], catalog, health, limits) {
-            catalog.apply(command).answer.unwrap();
+            catalog.apply(command).response.unwrap();
             *catalog = settled(catalog);
         }
         ZONE.map(|node| {
@@ -115,8 +118,11 @@ mod tests {
         health.usable.insert(ZONE[0]);
         assert_eq!(counts_at(0, &mut catalog, &mut health), [3, 0, 0, 0]);
         let decisions = schedule(&catalog, &health, PlannerLimits::default());
-        let hold = Some(Hold::ZonePartlyDown(ZONE[0]));
-        assert!(decisions.iter().any(|it| it.hold == hold), "{decisions:?}");
+        let wait_reason = Some(WaitReason::ZonePartlyDown(ZONE[0]));
+        assert!(
+            decisions.iter().any(|it| it.wait_reason == wait_reason),
+            "{decisions:?}"
+        );
         health.usable.insert(ZONE[1]);
         assert_eq!(counts_at(10, &mut catalog, &mut health), [3, 3, 0, 0]);
         health.usable.extend(ZONE);
@@ -132,7 +138,7 @@ mod tests {
         health.usable = &health.usable - &health.dead;
         counts_at(10, &mut catalog, &mut health);
         while let Some(command) = repair(&catalog, &health, PlannerLimits::default()) {
-            catalog.apply(command).answer.unwrap();
+            catalog.apply(command).response.unwrap();
             catalog = settled(&catalog);
         }
         assert_eq!(counts_at(20, &mut catalog, &mut health), [6, 0, 0, 0]);

@@ -46,7 +46,7 @@ impl CatalogHarness {
     fn round(&mut self, commands: &[Vec<u8>]) -> Vec<Option<ApplyResult>> {
         let shared: Arc<dyn Engine> = Arc::new(self.engine.clone());
         let mut txn = Txn::new(StateView::new(shared, STORAGE));
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for command in commands {
             self.index += 1;
             let at = Position {
@@ -55,9 +55,9 @@ impl CatalogHarness {
             };
             let command = Bytes::copy_from_slice(command);
             match self.machine.apply(&mut txn, at, command, true) {
-                Ok(reply) => answers.push(Some(reply.take().unwrap())),
+                Ok(reply) => responses.push(Some(reply.take().unwrap())),
                 Err(_) => {
-                    answers.push(None);
+                    responses.push(None);
                     break;
                 }
             }
@@ -70,7 +70,7 @@ impl CatalogHarness {
             term: 1,
             index: self.index,
         });
-        answers
+        responses
     }
 
     /// Returns all stored records except the applied index.
@@ -193,31 +193,31 @@ proptest! {
         let mut commands = corrupted(commands(), &corruption);
         commands.push(more);
         let mut singly = CatalogHarness::open(MemoryEngine::new());
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for command in &commands {
             let before = singly.dump();
-            let answer = singly.round(std::slice::from_ref(command));
-            match &answer[0] {
+            let response = singly.round(std::slice::from_ref(command));
+            match &response[0] {
                 Some(Ok(_)) => {}
                 Some(Err(_)) | None => prop_assert_eq!(singly.dump(), before, "a trace"),
             }
-            answers.extend(answer);
-            if answers.last() == Some(&None) {
+            responses.extend(response);
+            if responses.last() == Some(&None) {
                 break;
             }
         }
         let mut gathered = CatalogHarness::open(MemoryEngine::new());
-        prop_assert_eq!(&gathered.round(&commands), &answers);
+        prop_assert_eq!(&gathered.round(&commands), &responses);
         prop_assert_eq!(gathered.dump(), singly.dump());
         // Simulate a power loss at each point, and reapply the commands that were not persisted.
-        for kept in 0..answers.len() {
+        for kept in 0..responses.len() {
             let mut rig = CatalogHarness::open(MemoryEngine::new());
-            for command in &commands[..answers.len()] {
+            for command in &commands[..responses.len()] {
                 rig.round(std::slice::from_ref(command));
             }
             let mut rig = CatalogHarness::open(rig.engine.crash_with(kept as u64));
             prop_assert_eq!(rig.index, kept as u64);
-            for command in &commands[kept..answers.len()] {
+            for command in &commands[kept..responses.len()] {
                 rig.round(std::slice::from_ref(command));
             }
             prop_assert_eq!(rig.dump(), singly.dump(), "after {} rounds", kept);
@@ -229,10 +229,12 @@ proptest! {
 #[test]
 fn uncorrupted_commands_create_a_cluster() {
     let mut rig = CatalogHarness::open(MemoryEngine::new());
-    let answers = rig.round(&commands());
+    let responses = rig.round(&commands());
     assert!(
-        answers.iter().all(|answer| matches!(answer, Some(Ok(_)))),
-        "{answers:?}"
+        responses
+            .iter()
+            .all(|response| matches!(response, Some(Ok(_)))),
+        "{responses:?}"
     );
     // A replica that missed a command has a different state.
     let mut lacking = CatalogHarness::open(MemoryEngine::new());

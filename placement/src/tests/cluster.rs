@@ -270,9 +270,9 @@ pub(super) async fn map_at(
             wait_ms: 20_000,
             ..FollowMap::default()
         });
-        let answer = client.call_replica(addr, follow, LIMIT).await.unwrap();
-        let PlacementResponseBody::Map(map) = answer else {
-            panic!("{answer:?}");
+        let response = client.call_replica(addr, follow, LIMIT).await.unwrap();
+        let PlacementResponseBody::Map(map) = response else {
+            panic!("{response:?}");
         };
         assert!(
             map.epoch > known_epoch,

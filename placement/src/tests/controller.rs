@@ -10,7 +10,7 @@ use crate::catalog::{
 use crate::controller::{self, ClusterInitSettings};
 use crate::planner::PlannerLimits;
 use crate::scheduler::tests::keep_group_count;
-use crate::scheduler::{self, Constraints, Health, Hold, Policy, Proposal, Timers};
+use crate::scheduler::{self, Constraints, Health, Policy, Proposal, Timers, WaitReason};
 use crate::{Bootstrap, Voter};
 
 pub(super) fn decide(
@@ -70,7 +70,7 @@ fn controller_creates_the_cluster_then_the_groups_then_idles() {
     let all = health((1..=9).map(NodeId).collect());
     let init = decide(&catalog, &all, &beginning).unwrap();
     assert!(matches!(init, Command::InitCluster(_)));
-    catalog.apply(init).answer.unwrap();
+    catalog.apply(init).response.unwrap();
     assert_eq!(
         decide(&catalog, &all, &beginning),
         None,
@@ -79,10 +79,10 @@ fn controller_creates_the_cluster_then_the_groups_then_idles() {
 
     // A router-only node does not count as a shard node.
     for (id, shard) in [(1, true), (2, false)] {
-        catalog.apply(node(id, shard)).answer.unwrap();
+        catalog.apply(node(id, shard)).response.unwrap();
         assert_eq!(decide(&catalog, &all, &beginning), None);
     }
-    catalog.apply(node(3, true)).answer.unwrap();
+    catalog.apply(node(3, true)).response.unwrap();
     let silent = health([1, 2].map(NodeId).into());
     assert_eq!(decide(&catalog, &silent, &beginning), None);
     let untold = Health {
@@ -96,7 +96,7 @@ fn controller_creates_the_cluster_then_the_groups_then_idles() {
     );
     let raise = decide(&catalog, &all, &beginning).unwrap();
     assert!(matches!(raise, Command::RaiseLevel(_)), "{raise:?}");
-    catalog.apply(raise).answer.unwrap();
+    catalog.apply(raise).response.unwrap();
     let create = decide(&catalog, &all, &beginning).unwrap();
     match &create {
         Command::CreateGroups(groups) => assert_eq!(groups.len(), 4),
@@ -107,7 +107,7 @@ fn controller_creates_the_cluster_then_the_groups_then_idles() {
         Some(create.clone()),
         "the decision is deterministic"
     );
-    catalog.apply(create).answer.unwrap();
+    catalog.apply(create).response.unwrap();
     assert_eq!(decide(&catalog, &all, &beginning), None);
 }
 
@@ -116,9 +116,9 @@ fn grown() -> Catalog {
     let mut catalog = Catalog::new();
     let nobody = Health::default();
     let init = decide(&catalog, &nobody, &beginning()).unwrap();
-    catalog.apply(init).answer.unwrap();
+    catalog.apply(init).response.unwrap();
     for id in 1..=3 {
-        catalog.apply(node(id, true)).answer.unwrap();
+        catalog.apply(node(id, true)).response.unwrap();
     }
     let three = Health {
         usable: [1, 2, 3].map(NodeId).into(),
@@ -133,16 +133,19 @@ fn grown() -> Catalog {
         Command::RaiseLevel(FormatLevel::LATEST.number()),
         "a new cluster starts at the highest level"
     );
-    catalog.apply(raise).answer.unwrap();
+    catalog.apply(raise).response.unwrap();
     let create = decide(&catalog, &three, &beginning()).unwrap();
-    catalog.apply(create).answer.unwrap();
+    catalog.apply(create).response.unwrap();
     let groups: Vec<_> = catalog.groups().map(|group| group.id).collect();
     for group in groups {
-        catalog.apply(Command::ActivateGroup(group)).answer.unwrap();
+        catalog
+            .apply(Command::ActivateGroup(group))
+            .response
+            .unwrap();
     }
-    catalog.apply(node(4, true)).answer.unwrap();
+    catalog.apply(node(4, true)).response.unwrap();
     // Without the pause, the fourth node would get replicas at once.
-    catalog.apply(Command::Pause(true)).answer.unwrap();
+    catalog.apply(Command::Pause(true)).response.unwrap();
     catalog
 }
 
@@ -155,14 +158,14 @@ fn a_drained_node_loses_its_replicas_two_at_a_time() {
     };
     assert_eq!(decide(&catalog, &health, &beginning()), None);
     let drain = Command::ChangeNode(NodeId(2), NodeChange::Drain);
-    catalog.apply(drain).answer.unwrap();
+    catalog.apply(drain).response.unwrap();
     let (mut moved, mut last) = (0, GroupId(9));
     while let Some(command) = decide(&catalog, &health, &beginning()) {
         let Command::ChangeReplicas(change) = command else {
             panic!("{command:?}");
         };
         assert_eq!((change.from, change.to), (Some(NodeId(2)), Some(NodeId(4))));
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
         assert_eq!(
             decide(&catalog, &health, &beginning()),
             None,
@@ -173,7 +176,7 @@ fn a_drained_node_loses_its_replicas_two_at_a_time() {
             group: change.group,
             number,
         };
-        catalog.apply(Command::EndReplicas(end)).answer.unwrap();
+        catalog.apply(Command::EndReplicas(end)).response.unwrap();
         (moved, last) = (moved + 1, change.group);
     }
     assert_eq!(moved, 5, "every group moves, the placement group last");
@@ -197,7 +200,7 @@ fn dead_node_is_replaced_and_dead_learner_is_rolled_back() {
     assert!(
         matches!(change, Command::ChangeReplicas(c) if (c.from, c.to) == (Some(NodeId(3)), Some(NodeId(4))))
     );
-    catalog.apply(change).answer.unwrap();
+    catalog.apply(change).response.unwrap();
     let undo = decide(&catalog, &dead(4), &beginning()).unwrap();
     assert!(matches!(undo, Command::UndoReplicas(_)), "{undo:?}");
     let only_one = Health {
@@ -205,7 +208,7 @@ fn dead_node_is_replaced_and_dead_learner_is_rolled_back() {
         dead: [2, 3].map(NodeId).into(),
         ..Health::default()
     };
-    catalog.apply(undo).answer.unwrap();
+    catalog.apply(undo).response.unwrap();
     assert_eq!(
         decide(&catalog, &only_one, &beginning()),
         None,
@@ -233,21 +236,24 @@ fn under_replicated_groups_grow_as_nodes_join() {
     };
     let settle = |catalog: &mut Catalog, nodes| {
         while let Some(command) = decide(catalog, &health(nodes), &alone) {
-            catalog.apply(command).answer.unwrap();
+            catalog.apply(command).response.unwrap();
             let groups: Vec<_> = catalog.groups().map(|group| group.id).collect();
             for group in groups {
-                catalog.apply(Command::ActivateGroup(group)).answer.unwrap();
+                catalog
+                    .apply(Command::ActivateGroup(group))
+                    .response
+                    .unwrap();
             }
             for (group, change) in catalog.pending().replicas {
                 let number = change.number;
                 let end = Command::EndReplicas(ChangeId { group, number });
-                catalog.apply(end).answer.unwrap();
+                catalog.apply(end).response.unwrap();
             }
         }
     };
     settle(&mut catalog, 0);
     for (nodes, placement, data) in [(1, 1, 1), (2, 1, 2), (3, 3, 3), (4, 3, 3)] {
-        catalog.apply(node(nodes, true)).answer.unwrap();
+        catalog.apply(node(nodes, true)).response.unwrap();
         settle(&mut catalog, nodes);
         let members = catalog.placement().unwrap().replicas.len();
         assert_eq!(members, placement, "{nodes} nodes: never an even number");
@@ -266,7 +272,7 @@ fn register_at(catalog: &mut Catalog, id: u32, other: u32, roles: Roles) {
         roles,
         ..register
     });
-    catalog.apply(register).answer.unwrap();
+    catalog.apply(register).response.unwrap();
 }
 
 /// Returns a health in which all nodes are usable and the given ones have missed their latest reports.
@@ -289,11 +295,11 @@ fn a_new_node_replaces_the_silent_node_at_its_address() {
         );
     }
     while let Some(command) = decide(&catalog, &silent(&catalog, &[2]), &beginning()) {
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
         for (group, change) in catalog.pending().replicas {
             let number = change.number;
             let end = Command::EndReplicas(ChangeId { group, number });
-            catalog.apply(end).answer.unwrap();
+            catalog.apply(end).response.unwrap();
         }
     }
     assert!(catalog.node(NodeId(2)).is_none());
@@ -313,7 +319,7 @@ fn a_new_node_is_reserved_until_its_replacement_is_recorded() {
         assert_eq!(reserved(&catalog, nodes), expected);
     }
     let replace = Command::ChangeNode(NodeId(2), NodeChange::Replace(NodeId(5)));
-    catalog.apply(replace).answer.unwrap();
+    catalog.apply(replace).response.unwrap();
     assert_eq!(reserved(&catalog, &[2]), BTreeMap::new());
     for (nodes, expected) in [(&[2][..], Some(NodeId(5))), (&[2, 5], None), (&[], None)] {
         let found = controller::takeover::successor(&catalog, &silent(&catalog, nodes), NodeId(2));
@@ -327,19 +333,22 @@ fn an_operator_cannot_move_a_replica_to_a_reserved_node() {
     register_at(&mut catalog, 5, 2, Roles::ALL);
     let health = controller::adjust(&catalog, &silent(&catalog, &[]));
     let constraints = Constraints::new(&catalog, &health, PlannerLimits::default());
-    let hold = |to| {
+    let wait_reason = |to| {
         let (group, to, from) = (GroupId(1), Some(NodeId(to)), None);
         let command = Command::ChangeReplicas(ChangeReplicas { group, to, from });
-        constraints.hold(&Proposal::new(Policy::Operator, String::new(), command))
+        constraints.wait_reason(&Proposal::new(Policy::Operator, String::new(), command))
     };
     let (new, old) = (NodeId(5), NodeId(2));
-    assert_eq!([4, 5].map(hold), [None, Some(Hold::Reserved { new, old })]);
+    assert_eq!(
+        [4, 5].map(wait_reason),
+        [None, Some(WaitReason::Reserved { new, old })]
+    );
 }
 
 #[test]
 fn the_oracle_moves_to_another_preferred_node_if_its_target_does_not_respond() {
     let mut catalog = grown();
-    catalog.apply(Command::Pause(false)).answer.unwrap();
+    catalog.apply(Command::Pause(false)).response.unwrap();
     let mut health = Health {
         usable: [1, 2, 3].map(NodeId).into(),
         oracle: Some(NodeId(1)),
@@ -386,11 +395,11 @@ fn replacement_that_the_catalog_would_reject_is_not_proposed() {
 /// Applies the controller's decisions, and completes each membership change, until nothing is left to do.
 fn settle(catalog: &mut Catalog, silent_nodes: &[u32]) {
     while let Some(command) = decide(catalog, &silent(catalog, silent_nodes), &beginning()) {
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
         for (group, change) in catalog.pending().replicas {
             let number = change.number;
             let end = Command::EndReplicas(ChangeId { group, number });
-            catalog.apply(end).answer.unwrap();
+            catalog.apply(end).response.unwrap();
         }
     }
 }
@@ -402,7 +411,7 @@ fn a_replacement_is_reversed_when_the_old_disk_returns() {
     // The replacement is recorded, and the first replica starts to move.
     for _ in 0..2 {
         let command = decide(&catalog, &silent(&catalog, &[2]), &beginning());
-        catalog.apply(command.unwrap()).answer.unwrap();
+        catalog.apply(command.unwrap()).response.unwrap();
     }
     settle(&mut catalog, &[5]);
     assert!(catalog.node(NodeId(5)).is_none());
@@ -423,11 +432,11 @@ fn a_node_with_only_the_placement_role_is_replaced_at_its_address() {
         to: Some(NodeId(5)),
         from: Some(NodeId(3)),
     });
-    catalog.apply(change).answer.unwrap();
+    catalog.apply(change).response.unwrap();
     let group = GroupId::PLACEMENT;
     let number = catalog.pending().replicas[&group].number;
     let end = Command::EndReplicas(ChangeId { group, number });
-    catalog.apply(end).answer.unwrap();
+    catalog.apply(end).response.unwrap();
     register_at(&mut catalog, 6, 5, roles);
     settle(&mut catalog, &[5]);
     assert!(catalog.node(NodeId(5)).is_none());
@@ -444,7 +453,7 @@ fn corrupt_replicas_are_rebuilt_within_the_limit_of_changes() {
     };
     while let Some(command) = decide(&catalog, &health, &beginning()) {
         assert!(matches!(command, Command::Rebuild(_)), "{command:?}");
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
     }
     let limits = PlannerLimits::default();
     let running = catalog.pending().replicas.len();
@@ -460,8 +469,8 @@ fn balancing_skips_silent_nodes_and_possible_replacements() {
     let gets_a_replica = |address_of: u32, silent_nodes: &[u32]| {
         let mut catalog = grown();
         let drain = Command::ChangeNode(NodeId(4), NodeChange::Drain);
-        catalog.apply(drain).answer.unwrap();
-        catalog.apply(Command::Pause(false)).answer.unwrap();
+        catalog.apply(drain).response.unwrap();
+        catalog.apply(Command::Pause(false)).response.unwrap();
         register_at(&mut catalog, 5, address_of, Roles::ALL);
         keep_group_count(&mut catalog);
         let limits = PlannerLimits {
@@ -482,7 +491,7 @@ fn balancing_skips_silent_nodes_and_possible_replacements() {
 #[test]
 fn a_node_with_the_last_copy_of_lost_writes_keeps_its_replicas() {
     let mut catalog = grown();
-    catalog.apply(Command::Pause(false)).answer.unwrap();
+    catalog.apply(Command::Pause(false)).response.unwrap();
     register_at(&mut catalog, 5, 5, Roles::ALL);
     keep_group_count(&mut catalog);
     let limits = PlannerLimits {
@@ -504,7 +513,7 @@ fn a_node_with_the_last_copy_of_lost_writes_keeps_its_replicas() {
 #[test]
 fn a_disputed_group_changes_only_on_request() {
     let mut catalog = grown();
-    catalog.apply(Command::Pause(false)).answer.unwrap();
+    catalog.apply(Command::Pause(false)).response.unwrap();
     register_at(&mut catalog, 5, 5, Roles::ALL);
     keep_group_count(&mut catalog);
     let limits = PlannerLimits {
@@ -525,6 +534,6 @@ fn a_disputed_group_changes_only_on_request() {
         assert!(!changes(&catalog, dead, true));
     }
     let drain = Command::ChangeNode(NodeId(2), NodeChange::Drain);
-    catalog.apply(drain).answer.unwrap();
+    catalog.apply(drain).response.unwrap();
     assert!(changes(&catalog, &[], true));
 }

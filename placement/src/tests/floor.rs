@@ -32,7 +32,7 @@ const LATEST: u32 = FormatLevel::LATEST.number();
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 fn apply(catalog: &mut Catalog, command: Command) {
-    catalog.apply(command).answer.unwrap();
+    catalog.apply(command).response.unwrap();
 }
 
 fn next(catalog: &Catalog, health: &Health) -> Option<Command> {

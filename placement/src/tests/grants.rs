@@ -235,7 +235,7 @@ impl GrantsModel {
                 leader.applied = Some(committed);
                 leader.confirmed = Some((self.term, self.now, count));
             }
-            GrantsEvent::Answer { replica } => self.answer(replica),
+            GrantsEvent::Answer { replica } => self.respond(replica),
             GrantsEvent::Commit => self.commit(|raise, term| raise.term == term),
             GrantsEvent::Learn { replica, known } => {
                 let replica = &mut self.replicas[replica];
@@ -277,7 +277,7 @@ impl GrantsModel {
         }
     }
 
-    fn answer(&mut self, replica: usize) {
+    fn respond(&mut self, replica: usize) {
         let replica = &mut self.replicas[replica];
         let (Some((term, confirmed, count)), Some((at, ceiling))) =
             (replica.confirmed.take(), replica.applied)

@@ -162,12 +162,13 @@ async fn invalid_requests_are_rejected() {
     // A request that fails to decode also gets a response.
     let peer = peers(0).peer(&members[&1].addr);
     let garbage = bytes::Bytes::from_static(&[0xff; 9]);
-    let answer = peer
+    let response = peer
         .call(caucus_peer::Service::Placement, garbage, LIMIT)
         .await;
-    let answer: caucus_api::placement::Response = prost::Message::decode(answer.unwrap()).unwrap();
+    let response: caucus_api::placement::Response =
+        prost::Message::decode(response.unwrap()).unwrap();
     assert!(
-        matches!(answer.body, Some(PlacementResponseBody::Error(error)) if error.code() == Code::Invalid)
+        matches!(response.body, Some(PlacementResponseBody::Error(error)) if error.code() == Code::Invalid)
     );
 }
 

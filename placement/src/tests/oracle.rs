@@ -282,10 +282,10 @@ async fn log_follow(node: &PlacementTestNode, command: FollowCommand) {
 }
 
 async fn is_refused(node: &PlacementTestNode, request: OracleRequest) -> bool {
-    let (sender, answer) = oneshot::channel();
+    let (sender, response) = oneshot::channel();
     let respond = Box::new(move |granted| _ = sender.send(granted));
     node.placement.oracle.request_revisions(request, respond);
-    matches!(answer.await.unwrap(), Err(OracleError::Unavailable(_)))
+    matches!(response.await.unwrap(), Err(OracleError::Unavailable(_)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

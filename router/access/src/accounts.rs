@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::AuthAction;
 use super::audit::audited;
 use super::passwords::PASSWORD_BYTES_MAX;
-use crate::{Frontend, not_applied, unavailable};
+use crate::{Accessor, not_applied, unavailable};
 
 /// The time for which a sign-in waits for the placement group before it uses the cached accounts.
 const REFRESH_WAIT: Duration = Duration::from_millis(500);
@@ -58,7 +58,7 @@ pub(crate) fn new_secret() -> Result<Bytes, Error> {
     Ok(secret.to_vec().into())
 }
 
-impl Frontend {
+impl Accessor {
     /// Returns the current users and roles. Requires the `admin` privilege, except for the caller's own user and roles.
     pub async fn accounts(
         &self,

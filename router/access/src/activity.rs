@@ -11,7 +11,7 @@ use caucus_ring::Revision;
 use caucus_router::{Error, Outcome, Trace};
 use tokio::time::Instant;
 
-use crate::{AuthAction, Frontend, unavailable};
+use crate::{Accessor, AuthAction, unavailable};
 
 /// Returns the minimum duration of a successful attempt that the breakdown of a slow request lists.
 pub fn attempt_threshold(slow_threshold: Duration) -> Duration {
@@ -31,7 +31,7 @@ pub struct RequestTiming<'a> {
     pub trace: Option<&'a Trace>,
 }
 
-impl Frontend {
+impl Accessor {
     /// Connects all handles of this frontend to the node's activity. Only the first call has an effect.
     pub fn set_activity(&self, activity: Arc<Activity>) {
         let shared = Arc::downgrade(&self.shared);

@@ -8,7 +8,7 @@ use caucus_api::{LeaseStepKind, TxnOp, WriteAction, ZnodeStepKind};
 use caucus_router::{Error, Reason};
 use tokio::time::Instant;
 
-use crate::{AccountChangeError, Frontend, Principal, not_applied};
+use crate::{Accessor, AccountChangeError, Principal, not_applied};
 
 /// The effect that a request may have on the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,7 +65,7 @@ impl StoreEffect {
     }
 }
 
-impl Frontend {
+impl Accessor {
     /// Returns the alarms that this node enforces.
     pub fn alarms(&self) -> Vec<Alarm> {
         let known = self.shared.auth_cache.now();

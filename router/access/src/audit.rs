@@ -28,7 +28,7 @@ pub use self::queue::Audit;
 use self::subjects::range;
 pub(crate) use self::subjects::{keys, text_prefix, written};
 use super::{AccountChangeError, AuthAction};
-use crate::{Frontend, Principal, not_applied};
+use crate::{Accessor, Principal, not_applied};
 
 /// An audit line that lacks only its result.
 pub(super) struct AuditDraft(Value, Option<Box<Txn>>);
@@ -200,7 +200,7 @@ impl AuditResult for Failure {
     }
 }
 
-impl Frontend {
+impl Accessor {
     /// Whether the audit log is enabled.
     #[inline]
     pub(super) fn is_audited(&self) -> bool {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use caucus_router::Error;
 use caucus_sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::Frontend;
+use crate::Accessor;
 use crate::limits::limited;
 
 /// The size that a request counts in addition to its headers and its body.
@@ -67,16 +67,16 @@ struct BudgetUsage {
 impl ConnectionBudget {
     /// Returns the budget of a request's connection. An HTTP/1 connection has one request at a time, so each of its requests
     /// receives a new budget.
-    pub fn of(extensions: &http::Extensions, frontend: &Frontend) -> ConnectionBudget {
+    pub fn of(extensions: &http::Extensions, accessor: &Accessor) -> ConnectionBudget {
         let charge = extensions.get::<RequestCharge>();
         let budget = charge.map_or_else(ConnectionBudget::default, |it| it.0.budget.clone());
-        budget.identify(frontend);
+        budget.identify(accessor);
         budget
     }
 
     /// Raises the limits for the rest of the connection, if the principal is a user or authentication is disabled.
-    pub fn identify(&self, frontend: &Frontend) {
-        if !self.is_trusted() && (frontend.user_name().is_some() || !frontend.is_auth_enabled()) {
+    pub fn identify(&self, accessor: &Accessor) {
+        if !self.is_trusted() && (accessor.user_name().is_some() || !accessor.is_auth_enabled()) {
             self.0.is_trusted.store(true, Ordering::Relaxed);
         }
     }

@@ -1,6 +1,6 @@
 //! Tracks whether a request with several steps has changed something, so that the error of a later step cannot deny it.
 //!
-//! The administrative methods of [`crate::Frontend`] record their own changes. A write of keys is recorded by its caller,
+//! The administrative methods of [`crate::Accessor`] record their own changes. A write of keys is recorded by its caller,
 //! because only the caller knows whether it is the requested change or a step that is undone on failure.
 
 use std::cell::Cell;

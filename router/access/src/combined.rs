@@ -6,19 +6,19 @@ use caucus_router::Error;
 use tokio::time::Instant;
 
 use crate::audit::{PendingAuditLine, audited_txn};
-use crate::{AuthAction, ExecutedTxn, Frontend};
+use crate::{Accessor, AuthAction, ExecutedTxn};
 
-impl Frontend {
+impl Accessor {
     /// Authorizes a read that the node performs for several requests, and admits it under the user's limits.
     pub async fn admit_shared_read(&self, txn: TxnBuilder, deadline: Instant) -> Result<(), Error> {
         self.enter_txn(&txn.build(), deadline).await.map(drop)
     }
 }
 
-/// One write for several requests. Each request passes the checks of [`Frontend::txn`], and has its own audit line.
+/// One write for several requests. Each request passes the checks of [`Accessor::txn`], and has its own audit line.
 #[derive(Default)]
 pub struct CombinedTxn {
-    last: Option<(Frontend, Txn)>,
+    last: Option<(Accessor, Txn)>,
     lines: Vec<PendingAuditLine>,
 }
 
@@ -26,7 +26,7 @@ impl CombinedTxn {
     /// Admits a transaction that includes the effects of the earlier ones, and replaces them. A refusal changes nothing.
     pub async fn supersede(
         &mut self,
-        caller: &Frontend,
+        caller: &Accessor,
         txn: TxnBuilder,
         deadline: Instant,
     ) -> Result<(), Error> {

@@ -24,7 +24,7 @@ use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::leases::UnsentLeases;
-use crate::{AuthAction, Frontend, Watches, unavailable};
+use crate::{Accessor, AuthAction, Watches, unavailable};
 
 /// The maximum wait for the next update while the watch is catching up.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -47,7 +47,7 @@ pub struct BackupSelection {
     pub from: Bytes,
     /// The highest backup format that the reader knows. The stream has no entry kinds of later formats; 0 means format 1.
     pub format: u32,
-    /// The [generation](Frontend::generation) that the history must have; `None` for any.
+    /// The [generation](Accessor::generation) that the history must have; `None` for any.
     pub generation: Option<u64>,
 }
 
@@ -98,7 +98,7 @@ impl From<LeaseError> for ContentsError {
     }
 }
 
-impl Frontend {
+impl Accessor {
     /// Returns the backup's revision and a stream of encoded entries (`caucus_api::backup`). The last entry reports
     /// success or failure.
     pub async fn contents(
@@ -201,19 +201,19 @@ impl Frontend {
         recorded: Option<(Revision, bool)>,
     ) -> BoxStream<'static, Bytes> {
         let state = (rest, leases, self.clone());
-        let entries = unfold(state, move |(rest, mut leases, frontend)| async move {
+        let entries = unfold(state, move |(rest, mut leases, accessor)| async move {
             let (mut entries, mut rest) = next(rest, &mut leases).await?;
             // A recovered group serves the same revision without its lost writes.
-            if frontend.shared.router.lost_node_count() != lost_nodes {
+            if accessor.shared.router.lost_node_count() != lost_nodes {
                 (entries, rest) = failed(HISTORY_REPLACED.to_owned());
             }
             let is_complete = matches!(rest, BackupRemainder::Complete);
             if let Some((revision, is_full)) = recorded
                 && (is_complete || matches!(rest, BackupRemainder::Failed))
             {
-                frontend.record_manual_backup(revision, is_full, is_complete);
+                accessor.record_manual_backup(revision, is_full, is_complete);
             }
-            Some((entries, (rest, leases, frontend)))
+            Some((entries, (rest, leases, accessor)))
         });
         entries.boxed()
     }
@@ -326,7 +326,7 @@ enum BackupRemainder {
 }
 
 struct KeyPager {
-    router: Frontend,
+    router: Accessor,
     listing: Listing,
 }
 
@@ -348,13 +348,13 @@ impl KeyPager {
 
     async fn page(&mut self, deadline: Instant) -> Result<Page, Error> {
         // Prefer the nearest replica, to keep load off the leaders.
-        self.listing.near = true;
+        self.listing.prefers_local = true;
         let early = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-        let near = self.router.list(&self.listing, Revision(0), early).await;
-        if near.is_ok() {
-            return near;
+        let prefers_local = self.router.list(&self.listing, Revision(0), early).await;
+        if prefers_local.is_ok() {
+            return prefers_local;
         }
-        self.listing.near = false;
+        self.listing.prefers_local = false;
         self.router.list(&self.listing, Revision(0), deadline).await
     }
 }

@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderValue};
 use tokio::time::{Instant, sleep};
 
 use super::{CallerIdentity, ConnectionSlot, Principal, tokens};
-use crate::Frontend;
+use crate::Accessor;
 
 /// The cookie in which the console stores its token.
 const COOKIE: &str = "caucus_session";
@@ -87,10 +87,10 @@ enum PresentedCredentials {
     Password(String, String),
 }
 
-impl Frontend {
+impl Accessor {
     /// Authenticates a request and returns the frontend for its principal. Returns `None` if authentication and the
     /// audit log are both disabled.
-    pub async fn admit(&self, headers: &HeaderMap, peer: &Peer) -> Option<Frontend> {
+    pub async fn admit(&self, headers: &HeaderMap, peer: &Peer) -> Option<Accessor> {
         let from = Some(peer.address);
         if !self.is_auth_enabled() {
             let caller = || self.acting_as(Principal::default(), from);
@@ -117,7 +117,7 @@ impl Frontend {
         peer: &'a Peer,
         version: u64,
         cached_as: Option<Option<&'a HeaderValue>>,
-    ) -> BoxFuture<'a, Frontend> {
+    ) -> BoxFuture<'a, Accessor> {
         Box::pin(async move {
             let mut principal = self.identify(headers, peer).await;
             if let Principal::User {

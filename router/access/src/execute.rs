@@ -1,17 +1,17 @@
 //! Executes transactions of a known structure and exposes each operation's result by index.
 
-use caucus_api::TxnOpAnswer;
+use caucus_api::TxnOpResponse;
 use caucus_api::shard::problem::Kind;
-use caucus_api::shard::{Answer, Changed, Problem, Ranged, Record, Sequenced};
+use caucus_api::shard::{Changed, OpResponse, Problem, Ranged, Record, Sequenced};
 use caucus_api::txn::{TxnBuilder, reads_only};
 use caucus_ring::Revision;
 use caucus_router::{Error, IdempotencyKey, Reason};
 use tokio::time::Instant;
 
 use crate::audit::audited_txn;
-use crate::{Frontend, not_applied};
+use crate::{Accessor, not_applied};
 
-impl Frontend {
+impl Accessor {
     /// Executes a transaction of a known structure, at most once per idempotency key. A transaction that exceeds a limit
     /// fails, so that its missing results cannot pass for absent keys.
     pub async fn execute(
@@ -78,11 +78,11 @@ pub struct ExecutedTxn {
     pub may_be_replayed: bool,
     /// Set if an operation was invalid, in which case nothing was applied.
     pub problem: Option<Problem>,
-    answers: Vec<Answer>,
+    responses: Vec<OpResponse>,
 }
 
 impl ExecutedTxn {
-    /// Converts the result of [`Frontend::txn`].
+    /// Converts the result of [`Accessor::txn`].
     pub fn new(
         transacted: caucus_router::Transacted,
         has_idempotency_key: bool,
@@ -95,7 +95,7 @@ impl ExecutedTxn {
             store: transacted.revision,
             may_be_replayed: has_idempotency_key && transacted.position.is_none(),
             problem: done.problem,
-            answers: done.answers,
+            responses: done.responses,
         })
     }
 
@@ -140,7 +140,7 @@ impl ExecutedTxn {
     /// Returns the key's revision, or 0 for a missing key, if the condition of [`TxnBuilder::provided`] was false. The
     /// conditional operations must start with a write.
     pub fn unmet_at(&self) -> Option<u64> {
-        let Some(TxnOpAnswer::Ranged(ranged)) = &self.answers.first()?.answer else {
+        let Some(TxnOpResponse::Ranged(ranged)) = &self.responses.first()?.response else {
             return None;
         };
         let record = ranged.items.first().and_then(|item| item.record.as_ref());
@@ -149,16 +149,18 @@ impl ExecutedTxn {
 
     /// Returns the result of the first znode operation that was rejected.
     pub fn refused_znodes(&self) -> Option<&caucus_api::shard::ZnodesDone> {
-        self.answers.iter().find_map(|answer| match &answer.answer {
-            Some(TxnOpAnswer::Znodes(done)) if done.refusal != 0 => Some(done),
-            Some(_) | None => None,
-        })
+        self.responses
+            .iter()
+            .find_map(|response| match &response.response {
+                Some(TxnOpResponse::Znodes(done)) if done.refusal != 0 => Some(done),
+                Some(_) | None => None,
+            })
     }
 
     /// Takes the range result of operation `at` in the executed branch.
     pub fn ranged(&mut self, at: usize) -> Ranged {
         match self.take(at) {
-            Some(TxnOpAnswer::Ranged(ranged)) => ranged,
+            Some(TxnOpResponse::Ranged(ranged)) => ranged,
             _ => Ranged::default(),
         }
     }
@@ -172,7 +174,7 @@ impl ExecutedTxn {
     /// Takes the sequence numbers that operation `at` allocated.
     pub fn sequenced(&mut self, at: usize) -> Sequenced {
         match self.take(at) {
-            Some(TxnOpAnswer::Sequenced(sequenced)) => sequenced,
+            Some(TxnOpResponse::Sequenced(sequenced)) => sequenced,
             _ => Sequenced::default(),
         }
     }
@@ -180,13 +182,13 @@ impl ExecutedTxn {
     /// Takes the result of the in-place update at index `at`.
     pub fn changed(&mut self, at: usize) -> Changed {
         match self.take(at) {
-            Some(TxnOpAnswer::Changed(changed)) => changed,
+            Some(TxnOpResponse::Changed(changed)) => changed,
             _ => Changed::default(),
         }
     }
 
-    fn take(&mut self, at: usize) -> Option<TxnOpAnswer> {
-        self.answers.get_mut(at)?.answer.take()
+    fn take(&mut self, at: usize) -> Option<TxnOpResponse> {
+        self.responses.get_mut(at)?.response.take()
     }
 }
 
@@ -202,7 +204,7 @@ mod tests {
             store: Revision(1),
             may_be_replayed: false,
             problem: Some(Problem { operation: 0, kind }),
-            answers: Vec::new(),
+            responses: Vec::new(),
         };
         for kind in [Kind::TooManyKeys.into(), Kind::TooManyBytes.into(), 99] {
             assert!(with_problem(kind).within_limits().is_err(), "{kind}");

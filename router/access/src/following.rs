@@ -14,13 +14,13 @@ use caucus_router::{Error, Outcome, Reason};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::Frontend;
+use crate::Accessor;
 use crate::alarms::StoreEffect;
 
 /// The pause between two attempts to load the record.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-impl Frontend {
+impl Accessor {
     /// Whether another store assigns the revisions, or the node has not learned that since its start.
     #[inline]
     pub fn may_follow(&self) -> bool {
@@ -115,27 +115,27 @@ impl Frontend {
 
     /// Waits until [`check_not_abandoned`](Self::check_not_abandoned) fails, and returns its error.
     pub fn until_abandoned(&self) -> BoxFuture<'static, Error> {
-        self.until_failure(Frontend::check_not_abandoned)
+        self.until_failure(Accessor::check_not_abandoned)
     }
 
     /// Waits until [`check_readable`](Self::check_readable) fails, and returns its error. A stream must then end, because
     /// it would miss the source's changes.
     pub fn until_unreadable(&self) -> BoxFuture<'static, Error> {
-        self.until_failure(Frontend::check_readable)
+        self.until_failure(Accessor::check_readable)
     }
 
     fn until_failure(
         &self,
-        check: fn(&Frontend) -> Result<(), Error>,
+        check: fn(&Accessor) -> Result<(), Error>,
     ) -> BoxFuture<'static, Error> {
-        let frontend = self.clone();
+        let accessor = self.clone();
         Box::pin(async move {
-            let mut changes = frontend.shared.auth_cache.subscribe();
+            let mut changes = accessor.shared.auth_cache.subscribe();
             loop {
-                if let Err(error) = check(&frontend) {
+                if let Err(error) = check(&accessor) {
                     return error;
                 }
-                // Cannot fail: `frontend` holds the channel's sender.
+                // Cannot fail: `accessor` holds the channel's sender.
                 _ = changes.changed().await;
             }
         })

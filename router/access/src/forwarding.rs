@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::alarms::StoreEffect;
 use crate::audit::{self, PendingAuditLine, audited};
-use crate::{AuthAction, Frontend, StepCharge, StepDemand, Upkeep, not_applied};
+use crate::{Accessor, AuthAction, StepCharge, StepDemand, Upkeep, not_applied};
 
 /// The effect of a forwarded request, in the terms of this cluster.
 #[derive(Debug)]
@@ -82,7 +82,7 @@ impl ForwardPermit {
     }
 }
 
-impl Frontend {
+impl Accessor {
     /// Checks a request against permissions, limits and alarms, as if this cluster executed it. Quotas apply only after
     /// the promotion, because an operator cannot change them before.
     pub async fn admit_forwarded(

@@ -16,8 +16,8 @@ use caucus_api::{Failure, RequestBody, WriteAction};
 use caucus_node_client::PlacementError;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
 use caucus_router::{
-    AgeLookup, Completion, Error, IdempotencyKey, Listing, Op, OpAnswer, Page, PlacementFacts,
-    Read, Readiness, RouterOptions, Transacted, Written,
+    AgeLookup, BatchOpResponse, Completion, Error, IdempotencyKey, Listing, Op, Page,
+    PlacementFacts, Read, Readiness, RouterOptions, Transacted, Written,
 };
 use prost::Message as _;
 use tokio::time::Instant;
@@ -26,10 +26,10 @@ use super::AuthAction;
 use super::alarms::StoreEffect;
 use super::audit::{self, PendingAuditLine, audited, audited_txn};
 use crate::limits::MeteredResult as _;
-use crate::{Frontend, StepCharge, StepDemand, Upkeep};
+use crate::{Accessor, StepCharge, StepDemand, Upkeep};
 
 /// Key operations, with the same semantics as the router's.
-impl Frontend {
+impl Accessor {
     /// Writes one key. The write requires permission, and counts against limits and quotas.
     pub async fn write(
         &self,
@@ -272,7 +272,11 @@ impl Frontend {
     }
 
     /// Authorizes each operation separately: denied operations fail, and the others are executed.
-    pub async fn batch(&self, ops: Vec<Op>, deadline: Instant) -> Vec<Result<OpAnswer, Error>> {
+    pub async fn batch(
+        &self,
+        ops: Vec<Op>,
+        deadline: Instant,
+    ) -> Vec<Result<BatchOpResponse, Error>> {
         let is_unchecked =
             (self.is_system() && self.audit_log().is_none()) || !self.identifies_clients();
         if is_unchecked && !self.has_quotas() && !self.is_restricted() {
@@ -286,7 +290,7 @@ impl Frontend {
             Err(error) => return ops.iter().map(|_| Err(error.clone())).collect(),
         };
         let each = self.for_caller(self.caller.clone());
-        let mut answers = Vec::with_capacity(ops.len());
+        let mut responses = Vec::with_capacity(ops.len());
         let (mut allowed, mut lines) = (Vec::new(), Vec::new());
         let mut admission = None;
         for mut op in ops {
@@ -315,18 +319,18 @@ impl Frontend {
                 allowed.push(op);
                 lines.push(line);
             }
-            answers.push(verdict.err());
+            responses.push(verdict.err());
         }
         let results = self.shared.router.batch(allowed, deadline).await;
         charge.finish(results.iter().flatten().map(|it| it.returned_bytes()).sum());
         let done = lines.into_iter().zip(results);
         let mut done = done.map(|(line, result)| audited(line, result));
-        let answers = answers.into_iter();
-        let answers = answers.map(|refused| match refused {
+        let responses = responses.into_iter();
+        let responses = responses.map(|refused| match refused {
             Some(refused) => Some(Err(refused)),
             None => done.next(),
         });
-        answers.flatten().collect()
+        responses.flatten().collect()
     }
 
     /// Advances the revision, for a cluster that replaces another store.
@@ -390,7 +394,7 @@ fn of_write(write: &Write) -> AuthAction<'_> {
 }
 
 /// Cluster operations. Protocol servers check the privilege first, to report a denial in their own format.
-impl Frontend {
+impl Accessor {
     /// Sends an operator request to the placement group, if the principal has the privilege for it.
     pub async fn operate(
         &self,
@@ -475,14 +479,14 @@ impl Frontend {
 /// Exposes the router's methods of the same names, for operations that reveal no keys and need no permission.
 macro_rules! unrestricted {
     ($($(#[$about:meta])* fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
-        impl Frontend {
+        impl Accessor {
             $($(#[$about])* #[inline] pub fn $name(&self, $($argument: $type),*) -> $result {
                 self.shared.router.$name($($argument),*)
             })*
         }
     };
     ($($(#[$about:meta])* async fn $name:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
-        impl Frontend {
+        impl Accessor {
             $($(#[$about])* pub async fn $name(&self, $($argument: $type),*) -> $result {
                 self.shared.router.$name($($argument),*).await
             })*

@@ -7,9 +7,9 @@ use caucus_router::{Completion, Error, Router};
 use tokio::time::Instant;
 
 use super::audit::audited;
-use crate::{AuthAction, Frontend};
+use crate::{Accessor, AuthAction};
 
-impl Frontend {
+impl Accessor {
     /// Returns the history holds. Requires the `status` privilege.
     pub async fn holds(&self, deadline: Instant) -> Result<HistoryHolds, Error> {
         self.require(ClusterPrivilege::Status, deadline).await?;

@@ -4,9 +4,9 @@ use aws_lc_rs::digest::{Context, Digest, SHA256};
 use caucus_accounts::ClusterPrivilege;
 use caucus_router::IdempotencyKey;
 
-use crate::{AuthAction, Frontend};
+use crate::{Accessor, AuthAction};
 
-impl Frontend {
+impl Accessor {
     /// Returns the incarnation of an existing user.
     pub(crate) fn incarnation_of(&self, user: &str) -> Option<u64> {
         let known = self.shared.auth_cache.now();

@@ -19,7 +19,7 @@ use caucus_sync::{Backoff, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::limits::LatchShare;
-use crate::{AuthAction, Frontend};
+use crate::{Accessor, AuthAction};
 
 /// The intervals after which a waiter reads again, because it may no longer need to write. Jitter would only add reads.
 const REREADS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(3600));
@@ -31,9 +31,9 @@ const PAUSE: Duration = Duration::from_millis(32);
 
 /// A compare-and-swap with its place in the queues of its latches. Dropping it releases the latches.
 pub struct LatchedUpdate {
-    caller: Frontend,
+    caller: Accessor,
     /// Set while an attempt repeats a read only because the request had to wait.
-    system: Option<Frontend>,
+    system: Option<Accessor>,
     /// The version of the accounts when the attempt began.
     accounts_version: u64,
     progress: watch::Receiver<LatchProgress>,
@@ -48,7 +48,7 @@ pub struct LatchedUpdate {
     deadline: Instant,
 }
 
-impl Frontend {
+impl Accessor {
     /// Whether the principal's updates of a key take its latch.
     pub fn may_latch(&self, key: &Bytes) -> bool {
         self.may(AuthAction::Key(Access::Write, key))
@@ -115,7 +115,7 @@ impl LatchedUpdate {
 
     /// Returns the handle for the read that precedes [`may_write`](Self::may_write), which must cover the same keys in
     /// every attempt. After a wait, that read is authorized and charged again only if the accounts have changed.
-    pub fn reader(&self) -> &Frontend {
+    pub fn reader(&self) -> &Accessor {
         self.system.as_ref().unwrap_or(&self.caller)
     }
 

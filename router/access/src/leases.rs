@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use self::checked::CheckedGrants;
 use super::AuthAction;
 use super::alarms::StoreEffect;
-use crate::{Frontend, StepDemand, Upkeep};
+use crate::{Accessor, StepDemand, Upkeep};
 
 /// The number of leases whose keys one request reads concurrently.
 const LOOKUPS_MAX: usize = 32;
@@ -106,11 +106,11 @@ impl Uses {
 }
 
 /// Records the owner in every grant of a transaction.
-fn set_owner(txn: &mut Txn, frontend: &Frontend) {
+fn set_owner(txn: &mut Txn, accessor: &Accessor) {
     for_each_operation(txn, &mut |operation| {
         if let TxnOp::Lease(step) = operation
             && step.kind() == LeaseStepKind::Grant
-            && let Some(owner) = frontend.qualified_user()
+            && let Some(owner) = accessor.qualified_user()
         {
             step.owner = owner;
         }
@@ -118,7 +118,7 @@ fn set_owner(txn: &mut Txn, frontend: &Frontend) {
 }
 
 /// The router's lease operations.
-impl Frontend {
+impl Accessor {
     /// Grants a lease that the principal owns.
     pub async fn grant(
         &self,
@@ -352,7 +352,7 @@ impl Frontend {
 }
 
 /// Authorization.
-impl Frontend {
+impl Accessor {
     /// Rejects a write that attaches its key to a lease which the principal may not use.
     pub(super) async fn allow_leases_of_write(
         &self,

@@ -8,12 +8,13 @@
 //! ```
 //!
 //! Protocols and recipes reach the router only through the methods of this crate, so a new route cannot skip the permission
-//! check. Every [`Frontend`] has a principal, which is anonymous until `admit` authenticates a client. Only
-//! [`Frontend::as_system`] bypasses the checks.
+//! check. Every [`Accessor`] has a principal, which is anonymous until `admit` authenticates a client. Only
+//! [`Accessor::as_system`] bypasses the checks.
 //!
 //! A denied request is checked again with the newest users and roles, so a granted permission applies on all nodes at once.
 //! Revoking a permission returns once every live node enforces the change.
 
+mod accessor;
 mod accounts;
 mod activity;
 mod admission;
@@ -32,7 +33,6 @@ mod execute;
 mod extensions;
 mod following;
 mod forwarding;
-mod frontend;
 mod guard;
 mod holds;
 mod incarnation;
@@ -70,6 +70,7 @@ use caucus_tls::LogBudget;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
+pub use self::accessor::Accessor;
 pub use self::accounts::{AccountChangeError, AccountSelector};
 pub use self::activity::{RequestTiming, attempt_threshold};
 pub use self::admission::{AdmissionClass, AdmissionGate, AdmissionPermit, AdmissionTimeout};
@@ -85,7 +86,6 @@ pub use self::disconnects::{is_closed_by_client, log_disconnect, log_routine_dis
 pub use self::entry::{CachedAuth, Peer, cookie};
 pub use self::execute::ExecutedTxn;
 pub use self::forwarding::{ForwardPermit, ForwardedAction};
-pub use self::frontend::Frontend;
 pub use self::latched::LatchedUpdate;
 pub use self::limits::{LeaseSlot, StepCharge, Upkeep, UserCounters, WatchPermit};
 pub(crate) use self::limits::{StepDemand, UsageTracker};
@@ -106,17 +106,17 @@ pub use self::split_points::SplitPointsError;
 pub use self::stops::StopError;
 pub use self::watches::Watches;
 
-impl Frontend {
+impl Accessor {
     #[inline]
-    fn for_caller(&self, caller: Arc<CallerIdentity>) -> Frontend {
-        Frontend {
+    fn for_caller(&self, caller: Arc<CallerIdentity>) -> Accessor {
+        Accessor {
             shared: self.shared.clone(),
             caller,
             request: None,
         }
     }
 
-    fn acting_as(&self, principal: Principal, from: Option<SocketAddr>) -> Frontend {
+    fn acting_as(&self, principal: Principal, from: Option<SocketAddr>) -> Accessor {
         let (users, cache) = (&self.shared.account, &self.shared.auth_cache);
         let usage = principal.name().map(|name| users.of(name, cache));
         self.for_caller(Arc::new(CallerIdentity {
@@ -130,7 +130,7 @@ impl Frontend {
     /// Returns a handle with every permission, for the node's background work and for work shared by clients that are
     /// already authorized.
     #[must_use]
-    pub fn as_system(&self) -> Frontend {
+    pub fn as_system(&self) -> Accessor {
         self.acting_as(Principal::System, None)
     }
 

@@ -30,7 +30,7 @@ pub use self::held::{LeaseSlot, WatchPermit};
 use self::usage::{RESERVE_UNIT_BYTES, UsageState, UserLimit};
 pub(crate) use self::usage::{UsageTracker, UserUsage};
 use crate::metrics::LIMITS_REFUSALS_TOTAL;
-use crate::{AuthAction, Frontend};
+use crate::{Accessor, AuthAction};
 
 /// The longest delay of a request that its client cannot retry.
 const PACING_MAX: Duration = Duration::from_secs(1);
@@ -113,28 +113,28 @@ pub(crate) fn limited(limit: &'static str, is_write: bool, why: String) -> Error
     }
 }
 
-impl Frontend {
+impl Accessor {
     #[inline]
     fn user_state(&self) -> Option<(&Arc<UserUsage>, MutexGuard<'_, UsageState>)> {
         let usage = self.caller.usage.as_ref()?;
         Some((usage, usage.current(&self.shared.auth_cache)))
     }
 
-    fn with_scope(mut self, scope: RequestScope) -> Frontend {
+    fn with_scope(mut self, scope: RequestScope) -> Accessor {
         self.request = self.caller.usage.is_some().then(|| Arc::new(scope));
         self
     }
 
     /// Returns a handle whose operations together count as one request. Otherwise each of them counts.
     #[must_use]
-    pub fn for_request(self) -> Frontend {
+    pub fn for_request(self) -> Accessor {
         self.with_scope(RequestScope::default())
     }
 
     /// Returns a handle for a caller that charges each request itself, with [`charge_request`](Self::charge_request).
     /// The cost limits still apply.
     #[must_use]
-    pub fn prepaid(self) -> Frontend {
+    pub fn prepaid(self) -> Accessor {
         self.with_scope(RequestScope {
             is_counted: true.into(),
             is_paid: true.into(),
@@ -144,7 +144,7 @@ impl Frontend {
 
     /// Returns a handle for one request, all of whose operations use a reserve.
     #[must_use]
-    pub fn for_upkeep(&self, upkeep: Upkeep) -> Frontend {
+    pub fn for_upkeep(&self, upkeep: Upkeep) -> Accessor {
         self.clone().with_scope(RequestScope {
             upkeep: Some(upkeep),
             ..RequestScope::default()

@@ -10,7 +10,7 @@ use caucus_api::placement::{DiskReport, NodeReport, NodeStatus, ReplicaReport, R
 use caucus_ring::{ClusterMap, Group, GroupId, NodeId, Replica};
 use tokio::time::Instant;
 
-use crate::Frontend;
+use crate::Accessor;
 
 /// The timeout for the placement leader's reports. It outlasts an ordinary election.
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -34,22 +34,22 @@ pub struct ObservedCluster {
 
 impl ObservedCluster {
     /// Collects the reports. Returns `None` if this node has no cluster map yet.
-    pub async fn observe(frontend: &Frontend) -> Option<ObservedCluster> {
-        let map = frontend.map()?;
+    pub async fn observe(accessor: &Accessor) -> Option<ObservedCluster> {
+        let map = accessor.map()?;
         let groups = map.groups().iter().map(|group| group.id);
-        let cached_leaders = groups.filter_map(|id| Some((id, frontend.leader(id)?)));
+        let cached_leaders = groups.filter_map(|id| Some((id, accessor.leader(id)?)));
         let mut cached_leaders: HashMap<GroupId, NodeId> = cached_leaders.collect();
-        if let Ok(leader @ 1..) = u32::try_from(frontend.placement_facts().leader) {
+        if let Ok(leader @ 1..) = u32::try_from(accessor.placement_facts().leader) {
             cached_leaders.insert(GroupId::PLACEMENT, NodeId(leader));
         }
         let deadline = Instant::now() + REPORT_TIMEOUT;
         let mut seen = ObservedCluster {
             cached_leaders,
-            reported: frontend.placement_report(deadline).await,
+            reported: accessor.placement_report(deadline).await,
             disks: BTreeMap::new(),
-            alarms: frontend.alarms(),
-            unfinished_restores: frontend.unfinished_restore_count(),
-            follower: frontend.follower_health(),
+            alarms: accessor.alarms(),
+            unfinished_restores: accessor.unfinished_restore_count(),
+            follower: accessor.follower_health(),
             map,
             without_quorum: HashSet::from([GroupId::PLACEMENT]),
         };
@@ -59,7 +59,7 @@ impl ObservedCluster {
             let lost = groups.filter(|group| !view.has_quorum(group));
             seen.without_quorum = lost.map(|group| group.id).collect();
         } else {
-            seen.disks = frontend.query_disks().await;
+            seen.disks = accessor.query_disks().await;
         }
         Some(seen)
     }

@@ -5,9 +5,9 @@ use caucus_ring::Revision;
 use caucus_router::{Error, HistoryPin, Listing, Page, PartialRead, Read, Reason};
 use tokio::time::Instant;
 
-use crate::frontend::Frontend;
+use crate::accessor::Accessor;
 
-impl Frontend {
+impl Accessor {
     /// Pins a revision that this node has chosen, or one at which the reader has already succeeded.
     pub fn pin(&self, revision: Revision) -> HistoryPin {
         self.shared.router.pin(revision)
@@ -60,7 +60,7 @@ impl Frontend {
         let read = move |pin: HistoryPin| async move {
             let mut attempt = original.clone();
             // The nearby replicas may not have a later revision.
-            attempt.near &= attempt.revision == Some(pin.revision());
+            attempt.prefers_local &= attempt.revision == Some(pin.revision());
             attempt.read_at(pin);
             let page = self.list(&attempt, Revision(0), deadline).await;
             page.map(|page| (page, attempt))

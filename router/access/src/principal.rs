@@ -1,4 +1,4 @@
-//! The identity on whose behalf a [`Frontend`](crate::Frontend) acts.
+//! The identity on whose behalf a [`Accessor`](crate::Accessor) acts.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl Default for Principal {
 pub(crate) struct CallerIdentity {
     pub(crate) principal: Principal,
     pub(crate) from: Option<SocketAddr>,
-    /// See [`Frontend::exempt_from_quotas`](crate::Frontend::exempt_from_quotas).
+    /// See [`Accessor::exempt_from_quotas`](crate::Accessor::exempt_from_quotas).
     pub(crate) is_quota_exempt: bool,
     /// Set if the principal is a user.
     pub(crate) usage: Option<Arc<UserUsage>>,

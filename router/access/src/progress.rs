@@ -13,7 +13,7 @@ use caucus_sync::atomic::{AtomicU32, Ordering};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
-use crate::Frontend;
+use crate::Accessor;
 
 /// The revision is cached, and timers are jittered, by up to `1 / SHARE` of the progress interval.
 const SHARE: u32 = 10;
@@ -39,7 +39,7 @@ impl PendingProgress {
     }
 
     /// Starts a request unless one is in flight. `every` is the progress interval.
-    pub fn request_progress(&mut self, router: &Frontend, every: Duration) {
+    pub fn request_progress(&mut self, router: &Accessor, every: Duration) {
         if self.0.is_none() {
             let router = router.clone();
             self.0 = Some(Box::pin(
@@ -49,13 +49,13 @@ impl PendingProgress {
     }
 
     /// Waits for the revision, or forever if no request is in flight. Returns `None` if the request failed.
-    pub async fn answer(&mut self) -> Option<Revision> {
+    pub async fn respond(&mut self) -> Option<Revision> {
         let Some(requested) = &mut self.0 else {
             return std::future::pending().await;
         };
-        let answer = requested.await;
+        let response = requested.await;
         self.0 = None;
-        answer
+        response
     }
 }
 
@@ -80,14 +80,14 @@ impl ProgressTimer {
     }
 
     /// Returns a granted revision after the next interval in which the oracle responds. Cancel safe.
-    pub async fn next(&mut self, frontend: &Frontend) -> Revision {
+    pub async fn next(&mut self, accessor: &Accessor) -> Revision {
         loop {
             if !self.pending.is_in_flight() {
                 sleep_until(self.next_at).await;
                 self.next_at = Instant::now() + self.every;
-                self.pending.request_progress(frontend, self.every);
+                self.pending.request_progress(accessor, self.every);
             }
-            if let Some(revision) = self.pending.answer().await {
+            if let Some(revision) = self.pending.respond().await {
                 return revision;
             }
         }
@@ -100,7 +100,7 @@ impl Default for ProgressTimer {
     }
 }
 
-impl Frontend {
+impl Accessor {
     /// Returns the latest granted revision, possibly from a short-lived cache.
     async fn cached_granted(&self, every: Duration) -> Result<Revision, Error> {
         let progress = &self.shared.progress;

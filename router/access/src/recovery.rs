@@ -9,7 +9,7 @@ use caucus_router::{Error, RecoveryError, RecoveryReport};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::Frontend;
+use crate::Accessor;
 use crate::audit::{AuditResult, audited};
 
 impl AuditResult for RecoveryError {
@@ -33,7 +33,7 @@ impl AuditResult for UnconfirmedDiscard {
     }
 }
 
-impl Frontend {
+impl Accessor {
     /// Recovers groups without a quorum, or only describes the recovery if `lost_nodes` is `None`. The `admin` privilege
     /// is checked against the node's own copy of the accounts, so the placement group is not needed.
     ///

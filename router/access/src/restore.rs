@@ -42,7 +42,7 @@ pub use self::target::RESTORED_REVISION_MAX;
 use crate::accounts::new_secret;
 use crate::alarms::StoreEffect;
 use crate::passwords::is_verifiable;
-use crate::{AccountChangeError, AuthAction, Frontend, Principal};
+use crate::{Accessor, AccountChangeError, AuthAction, Principal};
 
 /// The maximum number of concurrent changes to the accounts.
 const CHANGES_IN_FLIGHT_MAX: usize = 32;
@@ -179,7 +179,7 @@ impl MetadataPlan {
     }
 }
 
-impl Frontend {
+impl Accessor {
     /// Returns the first key with a prefix. The built-in znodes do not count, because a ZooKeeper client creates them
     /// merely by connecting. Recorded responses do not count either.
     pub async fn first_client_key(
@@ -221,7 +221,7 @@ impl Frontend {
 
     /// Authorizes and audits one request of a full restore. The returned handle is exempt from quotas, because the
     /// backup may exceed a quota that was lowered later.
-    async fn for_full_restore(&self, deadline: Instant) -> Result<Frontend, Error> {
+    async fn for_full_restore(&self, deadline: Instant) -> Result<Accessor, Error> {
         self.allow_full_restore(deadline).await?;
         let draft = self.draft("restore", || serde_json::Value::Null);
         self.record_admitted(draft, deadline).await?;

@@ -5,9 +5,9 @@ use caucus_ring::{Revision, RuleEntry, Rules};
 use caucus_router::Error;
 use tokio::time::Instant;
 
-use crate::Frontend;
+use crate::Accessor;
 
-impl Frontend {
+impl Accessor {
     /// Whether adding `wanted` to `rules` separates a subtree from an existing ZooKeeper tree. `alone` holds only that
     /// rule. The placement group has no such check, because a restore and a standby must be able to copy any stored rule.
     ///

@@ -9,7 +9,7 @@ use caucus_router::{Denial, Error, Outcome};
 use md5::{Digest as _, Md5};
 use tokio::time::Instant;
 
-use crate::{Frontend, Peer, Principal, unavailable};
+use crate::{Accessor, Peer, Principal, unavailable};
 
 /// The realm of all credentials. ZooKeeper's clients require this name.
 pub const SASL_REALM: &str = "zk-sasl-md5";
@@ -33,12 +33,12 @@ fn queue_full() -> Error {
 /// A successful SASL authentication.
 pub struct SaslSignIn {
     /// The frontend of the user.
-    pub frontend: Frontend,
+    pub accessor: Accessor,
     /// The server's final token.
     pub token: Bytes,
 }
 
-impl Frontend {
+impl Accessor {
     /// Authenticates a user, even if authentication is disabled for the cluster. `verify` checks the client's response
     /// against the stored credential, and returns the server's final token. The result is `None` for invalid credentials.
     ///
@@ -69,8 +69,8 @@ impl Frontend {
             self.reject_sign_in(peer, user.map(|_| name), &reason).await;
             return Ok(None);
         };
-        let frontend = self.as_user(&known, (name, peer), Some(user.since));
-        Ok(Some(SaslSignIn { frontend, token }))
+        let accessor = self.as_user(&known, (name, peer), Some(user.since));
+        Ok(Some(SaslSignIn { accessor, token }))
     }
 
     /// Runs a blocking step of an authentication on another thread, in the bounded queue of password checks.
@@ -95,7 +95,7 @@ impl Frontend {
         &self,
         (name, peer): (&str, &Peer),
         deadline: Instant,
-    ) -> Result<Option<Frontend>, Error> {
+    ) -> Result<Option<Accessor>, Error> {
         let known = self.enforced_accounts(deadline).await?;
         let user = known.accounts().user(name);
         Ok(user.map(|_| self.as_user(&known, (name, peer), None)))
@@ -106,7 +106,7 @@ impl Frontend {
         known: &AuthSnapshot,
         (name, peer): (&str, &Peer),
         since: Option<u64>,
-    ) -> Frontend {
+    ) -> Accessor {
         let accounts = known.accounts();
         let permissions = known.permissions_of(name).filter(|_| accounts.is_on());
         let principal = Principal::User {

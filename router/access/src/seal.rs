@@ -7,7 +7,7 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::hmac;
 use bytes::Bytes;
 
-use crate::Frontend;
+use crate::Accessor;
 
 /// The identity of one request of one user in one cluster, or in its successor after a planned promotion.
 #[derive(Clone)]
@@ -19,7 +19,7 @@ pub struct RequestSeal {
     key: [u8; 32],
 }
 
-impl Frontend {
+impl Accessor {
     /// Returns the seal of the principal's request, or `None` until the node has loaded the map and the accounts.
     pub fn seal_request(&self, request: &[&[u8]]) -> Option<RequestSeal> {
         let (key, is_secret) = self.seal_key()?;

@@ -11,7 +11,7 @@ use caucus_ring::{
 use caucus_router::{Error, Listing, ReadAhead, Reason};
 use tokio::time::Instant;
 
-use crate::Frontend;
+use crate::Accessor;
 
 /// The reason that a directory has no split points.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ pub enum SplitPointsError {
     Failed(Error),
 }
 
-impl Frontend {
+impl Accessor {
     /// Scans a directory, and returns up to one split point for each group after the first. `map` is the current map.
     ///
     /// # Errors
@@ -95,13 +95,13 @@ fn range_count(map: &ClusterMap, prefix: &[u8]) -> Result<u64, SplitPointsError>
 
 /// Counts the keys, and then reads them page by page at the same revision.
 async fn scan(
-    frontend: &Frontend,
+    accessor: &Accessor,
     rules: &Rules,
     prefix: &Bytes,
     ranges: u64,
     deadline: Instant,
 ) -> Result<Vec<Bytes>, Error> {
-    let pin = frontend.pin_latest(deadline).await?;
+    let pin = accessor.pin_latest(deadline).await?;
     let all = Listing {
         start: prefix.clone(),
         end: prefix_end(prefix).unwrap_or_default(),
@@ -116,7 +116,7 @@ async fn scan(
         count_only: true,
         ..all.clone()
     };
-    let mut keys = frontend.list(&counting, Revision(0), deadline).await?.count;
+    let mut keys = accessor.list(&counting, Revision(0), deadline).await?.count;
     let mut points = Vec::new();
     // The count includes subdirectories with routing keys of their own. The first pass then corrects it.
     for _ in 0..2 {
@@ -126,7 +126,7 @@ async fn scan(
             ..all.clone()
         };
         loop {
-            let page = frontend.list(&listing, Revision(0), deadline).await?;
+            let page = accessor.list(&listing, Revision(0), deadline).await?;
             page.items.iter().for_each(|item| chooser.push(&item.key));
             let Some(next) = page.next else { break };
             listing.start = next;

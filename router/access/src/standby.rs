@@ -19,7 +19,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::audit::{AuditResult, audited};
-use crate::{AuthAction, Frontend, unavailable};
+use crate::{Accessor, AuthAction, unavailable};
 
 /// The time for which a primary keeps the history for a standby that does not renew its hold.
 const HOLD_TTL_S: u32 = 86_400;
@@ -44,7 +44,7 @@ impl<E> AuditResult for PromotionStepError<E> {
     }
 }
 
-impl Frontend {
+impl Accessor {
     async fn allow_standby(&self, deadline: Instant) -> Result<(), Error> {
         self.require(ClusterPrivilege::Admin, deadline).await
     }

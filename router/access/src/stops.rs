@@ -9,7 +9,7 @@ use caucus_ring::NodeId;
 use caucus_router::PlacementError;
 use tokio::time::{Instant, sleep};
 
-use crate::{Frontend, ObservedCluster};
+use crate::{Accessor, ObservedCluster};
 
 /// The interval at which a check looks for new reports.
 const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,7 +37,7 @@ pub enum StopError {
     },
 }
 
-impl Frontend {
+impl Accessor {
     /// Returns the reasons why a node must not stop. Only reports that arrive after the call count, so a node that was just
     /// killed is never mistaken for a live voter.
     pub async fn reasons_not_to_stop(&self, node: NodeId) -> Result<Vec<String>, StopError> {

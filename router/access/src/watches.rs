@@ -18,14 +18,14 @@ use super::AuthAction;
 use super::limits::WatchPermit;
 use crate::event_gaps::{GapTracker, WatchedHistory};
 use crate::metrics::WATCHES;
-use crate::{Frontend, StepCharge, StepDemand, Upkeep};
+use crate::{Accessor, StepCharge, StepDemand, Upkeep};
 
 /// The interval at which paused watches look for a raised limit.
 const PAUSE_STEP: Duration = Duration::from_secs(1);
 
 /// The router's watches, with permission checks.
 pub struct Watches {
-    router: Frontend,
+    router: Accessor,
     watches: caucus_router::watch::Watches,
     /// The key range of each watch, and the accounts version that authorized it.
     seen: HashMap<u64, AuthorizedRange>,
@@ -69,7 +69,7 @@ fn as_busy(Error { reason, outcome }: Error) -> Error {
     Error { reason, outcome }
 }
 
-impl Frontend {
+impl Accessor {
     /// Returns an empty set of watches.
     pub fn watches(&self) -> Watches {
         Watches {

@@ -10,7 +10,7 @@
 mod assets;
 
 use caucus_http_message::problem::{Code, Problem};
-use caucus_http_message::reply::{self, Answer};
+use caucus_http_message::reply::{self, FullResponse};
 use caucus_http_message::static_file::page_file;
 use http::header::{ACCEPT, LOCATION, VARY};
 use http::request::Parts;
@@ -67,27 +67,27 @@ fn name(path: &str) -> Option<&str> {
 }
 
 /// Redirects a browser to the console, and gives other clients the index of routes.
-fn root(parts: &Parts) -> Answer {
+fn root(parts: &Parts) -> FullResponse {
     if wants_html(&parts.headers) {
-        let mut answer = reply::empty(StatusCode::SEE_OTHER);
+        let mut response = reply::empty(StatusCode::SEE_OTHER);
         let location = HeaderValue::from_static(PATH);
-        answer.headers_mut().insert(LOCATION, location);
-        return answer;
+        response.headers_mut().insert(LOCATION, location);
+        return response;
     }
     let json = HeaderValue::from_static("application/json");
     reply::typed(StatusCode::OK, json, INDEX)
 }
 
 /// Serves an asset or the root path.
-pub fn answer(parts: &Parts) -> Result<Answer, Problem> {
+pub fn respond(parts: &Parts) -> Result<FullResponse, Problem> {
     if !is_read(parts) {
         return Err(Problem::method_not_allowed("GET, HEAD"));
     }
     let Some(name) = name(parts.uri.path()) else {
-        let mut answer = root(parts);
-        let headers = answer.headers_mut();
+        let mut response = root(parts);
+        let headers = response.headers_mut();
         headers.insert(VARY, HeaderValue::from_static("accept"));
-        return Ok(answer);
+        return Ok(response);
     };
     let found = ASSETS.iter().find(|asset| asset.name == name);
     let asset = found.ok_or_else(|| Problem::new(Code::NotFound, "console file not found"))?;
@@ -128,25 +128,25 @@ mod tests {
             let parts = parts(Method::GET, path, &[("accept", accept)]);
             assert_eq!(is_requested(&parts), expected, "{path} {accept}");
         }
-        let index = answer(&parts(Method::GET, "/", &[])).expect("the index");
+        let index = respond(&parts(Method::GET, "/", &[])).expect("the index");
         assert_eq!(index.status(), StatusCode::OK);
         let browser = parts(Method::GET, "/", &[("accept", "text/html")]);
-        let answer = answer(&browser).expect("a redirect");
-        assert_eq!(answer.status(), StatusCode::SEE_OTHER);
-        assert_eq!(answer.headers()[LOCATION], PATH);
+        let response = respond(&browser).expect("a redirect");
+        assert_eq!(response.status(), StatusCode::SEE_OTHER);
+        assert_eq!(response.headers()[LOCATION], PATH);
     }
 
     #[test]
     fn assets_are_served_and_revalidated_by_etag() {
         for asset in ASSETS {
             let path = format!("{PATH}/{}", asset.name);
-            let first = answer(&parts(Method::GET, &path, &[])).expect("the asset exists");
+            let first = respond(&parts(Method::GET, &path, &[])).expect("the asset exists");
             assert_eq!(first.status(), StatusCode::OK, "{path}");
             assert_eq!(first.headers()[X_CONTENT_TYPE_OPTIONS], "nosniff");
             assert_eq!(first.headers()[CONTENT_SECURITY_POLICY], POLICY);
             let tag = first.headers()[ETAG].to_str().expect("text");
             let requested = [("if-none-match", tag)];
-            let again = answer(&parts(Method::GET, &path, &requested)).expect("the asset exists");
+            let again = respond(&parts(Method::GET, &path, &requested)).expect("the asset exists");
             assert_eq!(again.status(), StatusCode::NOT_MODIFIED, "{path}");
         }
     }
@@ -158,10 +158,10 @@ mod tests {
             "/console/../lib.rs",
             "/console/assets/main.js",
         ] {
-            let refused = answer(&parts(Method::GET, path, &[])).map_err(|problem| problem.code());
+            let refused = respond(&parts(Method::GET, path, &[])).map_err(|problem| problem.code());
             assert_eq!(refused.err(), Some(Code::NotFound), "{path}");
         }
-        let refused = answer(&parts(Method::POST, PATH, &[])).map_err(|problem| problem.code());
+        let refused = respond(&parts(Method::POST, PATH, &[])).map_err(|problem| problem.code());
         assert_eq!(refused.err(), Some(Code::MethodNotAllowed));
     }
 

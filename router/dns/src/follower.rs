@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_metrics::BackgroundTask;
 use caucus_metrics::GaugeGuard;
 use caucus_recipes::services::{RegistryChange, RegistryScan, RegistryWatch};
@@ -24,7 +24,7 @@ const OVERFLOW_RELOAD_AFTER: Duration = Duration::from_secs(10);
 
 /// The only writer of the cache.
 pub(crate) struct Follower {
-    pub(crate) frontend: Frontend,
+    pub(crate) accessor: Accessor,
     pub(crate) cache: SharedCache,
     pub(crate) instances_max: usize,
     /// Signals that the first snapshot is loaded.
@@ -59,8 +59,8 @@ impl Follower {
     /// Replaces the cache with a snapshot, and returns the snapshot's revision.
     async fn load(&self, allows_stale: bool) -> Result<Revision, Error> {
         let mut scan = match allows_stale {
-            true => RegistryScan::serializable(&self.frontend, deadline()).await?,
-            false => RegistryScan::latest(&self.frontend, None, deadline()).await?,
+            true => RegistryScan::serializable(&self.accessor, deadline()).await?,
+            false => RegistryScan::latest(&self.accessor, None, deadline()).await?,
         };
         let mut cache = Cache::new(self.instances_max);
         while let Some(page) = scan.next(deadline()).await? {
@@ -79,7 +79,7 @@ impl Follower {
 
     /// Applies changes until the watch ends, or until the cache has room for instances that it has omitted.
     async fn follow(&self, after: Revision) -> Result<(), Error> {
-        let mut watch = RegistryWatch::open(&self.frontend, after, deadline()).await?;
+        let mut watch = RegistryWatch::open(&self.accessor, after, deadline()).await?;
         let _counted = GaugeGuard::new(&gauge!(WATCHES));
         let reload_at = Instant::now() + OVERFLOW_RELOAD_AFTER;
         let mut needs_reload = self.update(Vec::new());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{AuthCache, ClientConnections, ClientPort, Frontend, RoleFilter};
+use caucus_access::{Accessor, AuthCache, ClientConnections, ClientPort, RoleFilter};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -46,11 +46,11 @@ pub struct Sockets {
     pub connections: ClientConnections,
 }
 
-/// Answers queries until the future is dropped. `frontend` needs read permission on all services.
-pub async fn serve(sockets: Sockets, frontend: Frontend, auth_cache: AuthCache, options: Options) {
+/// Answers queries until the future is dropped. `accessor` needs read permission on all services.
+pub async fn serve(sockets: Sockets, accessor: Accessor, auth_cache: AuthCache, options: Options) {
     let (cache, loaded) = (SharedCache::default(), CancellationToken::new());
     let follower = Follower {
-        frontend,
+        accessor,
         cache: cache.clone(),
         instances_max: options.instances_max,
         loaded: loaded.clone(),

@@ -21,7 +21,7 @@ pub(super) fn permission(request: &AlarmRequest) -> AuthAction<'static> {
 
 impl EtcdServices {
     /// Lists, raises or clears alarms. The response has the alarms that were found, raised or cleared.
-    pub(super) async fn answer_alarm(
+    pub(super) async fn respond_to_alarm(
         &self,
         request: AlarmRequest,
         deadline: Instant,
@@ -34,7 +34,7 @@ impl EtcdServices {
         let alarms = match AlarmAction::try_from(request.action) {
             // As in etcd, a listing ignores the member.
             Ok(AlarmAction::Get) => {
-                let refreshed = self.frontend.enforced_accounts(deadline).await;
+                let refreshed = self.accessor.enforced_accounts(deadline).await;
                 refreshed.map_err(refused)?;
                 let mut alarms = self.active_alarms();
                 alarms.retain(|active| has_no_kind || active.kind == alarm.kind);
@@ -46,12 +46,12 @@ impl EtcdServices {
                     let why = format!("caucus: unknown alarm type {}", alarm.kind);
                     return Err(Status::invalid_argument(why));
                 }
-                let activated = self.frontend.activate_alarm(alarm, deadline).await;
+                let activated = self.accessor.activate_alarm(alarm, deadline).await;
                 activated.map_err(not_changed)?;
                 vec![alarm]
             }
             Ok(AlarmAction::Deactivate) => {
-                let was_active = self.frontend.deactivate_alarm(alarm, deadline).await;
+                let was_active = self.accessor.deactivate_alarm(alarm, deadline).await;
                 Vec::from_iter(was_active.map_err(not_changed)?.then_some(alarm))
             }
             Err(_) => Vec::new(),
@@ -68,7 +68,7 @@ impl EtcdServices {
 
     /// Returns the raised alarms, and `NOSPACE` for this node if its disk is full. That alarm clears with its cause.
     pub(super) fn active_alarms(&self) -> Vec<Alarm> {
-        let mut alarms = self.frontend.alarms();
+        let mut alarms = self.accessor.alarms();
         let full_disk = Alarm {
             member: u64::from(self.node.node().0),
             kind: AlarmKind::NoSpace.into(),
@@ -81,7 +81,7 @@ impl EtcdServices {
 
     /// Whether an operator has raised an alarm of this kind.
     pub(super) fn is_raised(&self, kind: AlarmKind) -> bool {
-        let alarms = self.frontend.alarms();
+        let alarms = self.accessor.alarms();
         alarms.iter().any(|alarm| alarm.kind() == kind)
     }
 }

@@ -18,7 +18,7 @@ use super::{EtcdServices, RpcResult};
 
 impl EtcdServices {
     fn auth_header(&self) -> Option<pb::ResponseHeader> {
-        Some(self.header(self.frontend.highest()))
+        Some(self.header(self.accessor.highest()))
     }
 
     async fn change(
@@ -26,7 +26,7 @@ impl EtcdServices {
         change: Change,
         deadline: Instant,
     ) -> Result<Option<pb::ResponseHeader>, Status> {
-        let changed = self.frontend.change_accounts(change, deadline).await;
+        let changed = self.accessor.change_accounts(change, deadline).await;
         changed.map_err(unchanged)?;
         Ok(self.auth_header())
     }
@@ -37,7 +37,7 @@ impl EtcdServices {
         about: AccountSelector<'_>,
         deadline: Instant,
     ) -> Result<Arc<AuthSnapshot>, Status> {
-        self.frontend
+        self.accessor
             .accounts(about, deadline)
             .await
             .map_err(refused)
@@ -55,7 +55,7 @@ impl EtcdServices {
                 "caucus: hashedPassword is not supported; send the password itself",
             ));
         }
-        self.frontend
+        self.accessor
             .hash(password.to_owned(), deadline)
             .await
             .map_err(refused)
@@ -91,31 +91,31 @@ fn unchanged(why: AccountChangeError) -> Status {
 
 /// Implements the Auth service from a table of request type, response type and handler. Each handler receives the
 /// deadline.
-macro_rules! answers {
-    ($($method:ident($request:ident) -> $response:ident: $answer:expr;)+) => {
+macro_rules! responses {
+    ($($method:ident($request:ident) -> $response:ident: $respond:expr;)+) => {
         #[tonic::async_trait]
         impl Auth for EtcdServices {
             $(async fn $method(
                 &self,
                 request: Request<pb::$request>,
             ) -> RpcResult<pb::$response> {
-                type Answering<'a> = BoxFuture<'a, Result<pb::$response, Status>>;
-                let answer: for<'a> fn(&'a EtcdServices, pb::$request, Instant) -> Answering<'a> = $answer;
+                type Responding<'a> = BoxFuture<'a, Result<pb::$response, Status>>;
+                let respond: for<'a> fn(&'a EtcdServices, pb::$request, Instant) -> Responding<'a> = $respond;
                 // The Go client authenticates its streams without a deadline, and ends them after a refusal.
                 let is_login = stringify!($method) == "authenticate";
                 let deadline = match is_login && crate::client_timeout(request.metadata()).is_none() {
-                    true => Instant::now() + self.frontend.options().timeout_max,
+                    true => Instant::now() + self.accessor.options().timeout_max,
                     false => self.deadline(request.metadata()),
                 };
-                answer(self, request.into_inner(), deadline).await.map(Response::new)
+                respond(self, request.into_inner(), deadline).await.map(Response::new)
             })+
         }
     };
 }
 
-answers! {
+responses! {
     auth_enable(AuthEnableRequest) -> AuthEnableResponse: |etcd, _, deadline| Box::pin(async move {
-        etcd.frontend.guard(deadline).await.map_err(unchanged)?;
+        etcd.accessor.guard(deadline).await.map_err(unchanged)?;
         Ok(pb::AuthEnableResponse { header: etcd.auth_header() })
     });
     auth_disable(AuthDisableRequest) -> AuthDisableResponse: |etcd, _, deadline| Box::pin(async move {
@@ -123,14 +123,14 @@ answers! {
         Ok(pb::AuthDisableResponse { header })
     });
     auth_status(AuthStatusRequest) -> AuthStatusResponse: |etcd, _, deadline| Box::pin(async move {
-        let known = etcd.frontend.newest_accounts(deadline).await.map_err(refused)?;
+        let known = etcd.accessor.newest_accounts(deadline).await.map_err(refused)?;
         let accounts = known.accounts();
         // etcd's auth revision starts at 1.
         let (header, auth_revision) = (etcd.auth_header(), accounts.version() + 1);
         Ok(pb::AuthStatusResponse { header, enabled: accounts.is_on(), auth_revision })
     });
     authenticate(AuthenticateRequest) -> AuthenticateResponse: |etcd, req, deadline| Box::pin(async move {
-        let token = etcd.frontend.sign_in(&req.name, &req.password, deadline).await;
+        let token = etcd.accessor.sign_in(&req.name, &req.password, deadline).await;
         let (token, _) = token.map_err(refused)?.ok_or(Refusal::AuthNotEnabled)?;
         Ok(pb::AuthenticateResponse { header: etcd.auth_header(), token })
     });

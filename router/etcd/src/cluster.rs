@@ -35,8 +35,8 @@ impl Cluster for EtcdServices {
         let work = async {
             // As in etcd, a non-linearizable request is served from local state, even without a leader.
             let revision = match request.get_ref().linearizable {
-                true => self.frontend.granted(deadline).await.map_err(refused)?,
-                false => self.frontend.highest(),
+                true => self.accessor.granted(deadline).await.map_err(refused)?,
+                false => self.accessor.highest(),
             };
             Ok(MemberListResponse {
                 header: Some(self.header(revision)),
@@ -70,7 +70,7 @@ impl Cluster for EtcdServices {
         // This node's map may not reflect the removal yet.
         let members = self.members().into_iter().filter(|member| member.id != id);
         Ok(Response::new(MemberRemoveResponse {
-            header: Some(self.header(self.frontend.highest())),
+            header: Some(self.header(self.accessor.highest())),
             members: members.collect(),
         }))
     }
@@ -89,7 +89,7 @@ impl Cluster for EtcdServices {
             ));
         }
         Ok(Response::new(MemberUpdateResponse {
-            header: Some(self.header(self.frontend.highest())),
+            header: Some(self.header(self.accessor.highest())),
             members: self.members(),
         }))
     }
@@ -108,7 +108,7 @@ impl Cluster for EtcdServices {
 impl EtcdServices {
     /// Returns the nodes in the latest map as etcd members.
     pub(super) fn members(&self) -> Vec<Member> {
-        let map = self.frontend.map();
+        let map = self.accessor.map();
         let nodes = map.as_ref().map_or(&[][..], |map| map.nodes());
         let url = |is_tls, address: &str| match is_tls {
             true => format!("https://{address}"),
@@ -177,9 +177,9 @@ impl EtcdServices {
         operation: Operation,
         deadline: Instant,
     ) -> Result<OperationResult, Status> {
-        let allowed = self.frontend.allow(REBALANCE, deadline).await;
+        let allowed = self.accessor.allow(REBALANCE, deadline).await;
         allowed.map_err(refused)?;
-        let operated = self.frontend.operate(operation, deadline).await;
+        let operated = self.accessor.operate(operation, deadline).await;
         operated.map_err(|error| match error {
             PlacementError::Invalid(why) => Status::internal(format!("caucus: {why}")),
             PlacementError::NotSent(why) => Status::unavailable(format!("caucus: {why}")),

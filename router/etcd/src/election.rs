@@ -27,7 +27,7 @@ impl Election for EtcdServices {
         let mut deadlines = self.deadlines(request.metadata());
         let mut request = request.into_inner();
         let work = async move {
-            if self.frontend.may_follow()
+            if self.accessor.may_follow()
                 && let Some(response) = self.forward_wait(&mut request, &mut deadlines).await?
             {
                 return Ok(response);
@@ -53,7 +53,7 @@ impl Election for EtcdServices {
         let request = request.into_inner();
         let work = async move {
             check::proclaim(&request).map_err(Refusal::relayed)?;
-            if self.frontend.may_follow()
+            if self.accessor.may_follow()
                 && let Some(response) = self.forward(&request, deadline).await?
             {
                 return Ok(response);
@@ -70,7 +70,7 @@ impl Election for EtcdServices {
                     ..Put::default()
                 };
                 let steps = steps.put(&leader.key, put);
-                let refusal = match this.frontend.execute(steps, None, deadline).await {
+                let refusal = match this.accessor.execute(steps, None, deadline).await {
                     Ok(done) if done.problem.is_some() => Refusal::LeaseNotFound.relayed(),
                     Ok(done) if !done.held => Refusal::ElectionNotLeader.relayed(),
                     Ok(done) => {
@@ -96,14 +96,14 @@ impl Election for EtcdServices {
         let deadline = self.deadline(request.metadata());
         let request = request.into_inner();
         let work = async move {
-            if self.frontend.may_follow()
+            if self.accessor.may_follow()
                 && let Some(response) = self.forward(&request, deadline).await?
             {
                 return Ok(response);
             }
             self.learn_term(deadline).await?;
             let queue = queue(&request.name);
-            let found = elections::leader(&self.frontend, &queue, deadline).await;
+            let found = elections::leader(&self.accessor, &queue, deadline).await;
             let (leader, revision) = found.map_err(refused)?;
             let leader = leader.ok_or_else(|| Refusal::ElectionNoLeader.relayed())?;
             Ok(self.leader_response(leader, revision))
@@ -117,12 +117,12 @@ impl Election for EtcdServices {
         let deadline = self.deadline(request.metadata());
         let queue = queue(&request.into_inner().name);
         // The stream reads the local copy, so a promotion does not interrupt it.
-        if self.frontend.may_follow() {
+        if self.accessor.may_follow() {
             self.catch_up(deadline).await?;
         }
-        let observer = Observer::begin(&self.frontend, &queue, deadline);
+        let observer = Observer::begin(&self.accessor, &queue, deadline);
         let observer = observer.await.map_err(refused)?;
-        let state = (observer, self.frontend.until_abandoned());
+        let state = (observer, self.accessor.until_abandoned());
         let changes = try_unfold(state, |(mut observer, mut unreadable)| async move {
             let change = tokio::select! {
                 biased;
@@ -145,7 +145,7 @@ impl Election for EtcdServices {
         let request = request.into_inner();
         let work = async move {
             check::resign(&request).map_err(Refusal::relayed)?;
-            if self.frontend.may_follow()
+            if self.accessor.may_follow()
                 && let Some(response) = self.forward(&request, deadline).await?
             {
                 return Ok(response);
@@ -156,7 +156,7 @@ impl Election for EtcdServices {
             let created = created(&leader).unwrap_or(u64::MAX);
             let steps = TxnBuilder::new().if_created(&leader.key, created);
             let done = self
-                .frontend
+                .accessor
                 .execute(steps.remove(&leader.key), None, deadline);
             let done = done.await.map_err(refused)?;
             Ok(ResignResponse {

@@ -51,8 +51,8 @@ impl Health for Serving {
             is_known.then(|| Ok(health_response(ServingStatus::NotServing)))
         });
         let last = last.filter_map(std::future::ready);
-        let answers = iter([Ok(health_response(now))]).chain(last);
-        Ok(Response::new(Box::pin(answers)))
+        let responses = iter([Ok(health_response(now))]).chain(last);
+        Ok(Response::new(Box::pin(responses)))
     }
 }
 

@@ -73,12 +73,12 @@ impl Kv for EtcdServices {
         let deadline = self.deadline(request.metadata());
         let request = request.into_inner();
         let work = async move {
-            if self.frontend.may_follow()
+            if self.accessor.may_follow()
                 && let Some(response) = self.forward_compaction(&request, deadline).await?
             {
                 return Ok(response);
             }
-            let current = self.frontend.granted(deadline).await.map_err(refused)?;
+            let current = self.accessor.granted(deadline).await.map_err(refused)?;
             // A store that was never compacted has compaction revision 0 here, and -1 in etcd.
             let revision = match u64::try_from(request.revision) {
                 Ok(revision) => Revision(revision),
@@ -88,7 +88,7 @@ impl Kv for EtcdServices {
                 return Err(Refusal::FutureRevision.into());
             }
             let compacted = self
-                .frontend
+                .accessor
                 .raise_floor(revision, request.physical, deadline)
                 .await;
             compacted.map_err(refused)?;
@@ -118,27 +118,27 @@ impl EtcdServices {
         call_deadlines: CallDeadlines,
     ) -> Result<RangeResponse, Status> {
         check::range(&request)?;
-        if self.frontend.may_follow()
+        if self.accessor.may_follow()
             && let Some(response) = self.forward(&request, call_deadlines.next()).await?
         {
             return Ok(response);
         }
         if request.range_end.is_empty() && is_linearizable(&request) {
-            let read = range::latest(&self.frontend, &request, call_deadlines.next());
+            let read = range::latest(&self.accessor, &request, call_deadlines.next());
             let response = self.range_response(read.await?);
             if confirms_holder(&request, &response) {
-                let checked = self.frontend.check_current(call_deadlines.next());
+                let checked = self.accessor.check_current(call_deadlines.next());
                 checked.await.map_err(refused)?;
             }
             return Ok(response);
         }
         let spans = [tree::span(&request.key, &request.range_end)];
         let read_mode = (request.revision, request.serializable);
-        let read = |moment| range::read(&self.frontend, &request, moment, call_deadlines);
+        let read = |moment| range::read(&self.accessor, &request, moment, call_deadlines);
         let read = self.read_at_moment(&spans, read_mode, call_deadlines, read);
         let response = self.range_response(read.await?);
         if confirms_holder(&request, &response) {
-            let checked = self.frontend.check_current(call_deadlines.next());
+            let checked = self.accessor.check_current(call_deadlines.next());
             checked.await.map_err(refused)?;
         }
         Ok(response)
@@ -156,7 +156,7 @@ impl EtcdServices {
     async fn put_key(&self, request: PutRequest, deadline: Instant) -> Result<PutResponse, Status> {
         check::put(&request)?;
         fits(&request)?;
-        if self.frontend.may_follow()
+        if self.accessor.may_follow()
             && let Some(response) = self.forward(&request, deadline).await?
         {
             return Ok(response);
@@ -164,7 +164,7 @@ impl EtcdServices {
         if request.ignore_value && request.lease != 0 {
             // If both the lease and the key are missing, a standalone put reports the lease, whereas a transaction
             // reports the key.
-            let lease = Box::pin(self.frontend.lease(request.lease as u64, deadline)).await;
+            let lease = Box::pin(self.accessor.lease(request.lease as u64, deadline)).await;
             lease.map_err(not_leased)?;
         }
         if request.prev_kv || request.ignore_value || request.ignore_lease {
@@ -196,7 +196,7 @@ impl EtcdServices {
     ) -> Result<DeleteRangeResponse, Status> {
         check::delete_range(&request)?;
         fits(&request)?;
-        if self.frontend.may_follow()
+        if self.accessor.may_follow()
             && let Some(response) = self.forward(&request, call_deadlines.next()).await?
         {
             return Ok(response);
@@ -205,7 +205,7 @@ impl EtcdServices {
         if !request.prev_kv && request.range_end.is_empty() {
             self.learn_term(call_deadlines.next()).await?;
             let key = request.key.clone();
-            let deleted = self.frontend.delete_if_there(key, call_deadlines.next());
+            let deleted = self.accessor.delete_if_there(key, call_deadlines.next());
             if let Some(Written { outcome, .. }) = deleted.await.map_err(refused)? {
                 return Ok(DeleteRangeResponse {
                     header: Some(self.header(Revision(outcome.revision))),
@@ -235,7 +235,7 @@ impl EtcdServices {
         let call_deadlines = call_deadlines.into();
         check::txn(&request, self.options.txn_operations_max)?;
         fits(&request)?;
-        if self.frontend.may_follow()
+        if self.accessor.may_follow()
             && let Some(response) = self.forward(&request, call_deadlines.next()).await?
         {
             return Ok(response);
@@ -248,7 +248,7 @@ impl EtcdServices {
         tree::order_events(&mut txn, &mut 0);
         let may_confirm = reads_only(&txn) && reads_latest(&txn);
         let transacted = self
-            .frontend
+            .accessor
             .txn_unless_no_op(txn, no_op_mode, &|| call_deadlines.next())
             .await
             .map_err(refused)?;
@@ -256,7 +256,7 @@ impl EtcdServices {
             return Err(reply::problem(problem));
         }
         if may_confirm && returns_leased_key(&transacted.done) {
-            let checked = self.frontend.check_current(call_deadlines.next());
+            let checked = self.accessor.check_current(call_deadlines.next());
             checked.await.map_err(refused)?;
         }
         let header = self.header(Revision(transacted.done.revision));
@@ -268,8 +268,8 @@ impl EtcdServices {
 
     /// Fetches the placement group's term for response headers, unless an earlier read has provided it.
     pub(super) async fn learn_term(&self, deadline: Instant) -> Result<(), Status> {
-        if self.frontend.placement_facts().term == 0 {
-            self.frontend.granted(deadline).await.map_err(refused)?;
+        if self.accessor.placement_facts().term == 0 {
+            self.accessor.granted(deadline).await.map_err(refused)?;
         }
         Ok(())
     }
@@ -312,7 +312,7 @@ impl EtcdServices {
             ..shard::Write::default()
         };
         self.learn_term(deadline).await?;
-        let written = self.frontend.write(write, None, deadline).await;
+        let written = self.accessor.write(write, None, deadline).await;
         Ok(written.map_err(refused)?.outcome)
     }
 }

@@ -45,13 +45,13 @@ impl OracleLoss {
     }
 
     /// Wraps a streaming response so that it ends when the leader is lost. Other responses are unchanged.
-    pub(super) fn bound(&self, path: &str, answer: Response<Body>) -> Response<Body> {
+    pub(super) fn bound(&self, path: &str, response: Response<Body>) -> Response<Body> {
         // A rejected call has a trailers-only response, which must stay without a body.
-        if !STREAMS.contains(&path) || answer.body().is_end_stream() {
-            return answer;
+        if !STREAMS.contains(&path) || response.body().is_end_stream() {
+            return response;
         }
         let is_grpc = !path.starts_with("/v3/");
-        answer.map(|body| until_gone(body, self.clone(), is_grpc))
+        response.map(|body| until_gone(body, self.clone(), is_grpc))
     }
 }
 

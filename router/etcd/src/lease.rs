@@ -110,11 +110,11 @@ impl KeepaliveTracker {
     async fn end<T>(
         &self,
         id: i64,
-        answer: Result<T, KeepaliveFailure>,
+        response: Result<T, KeepaliveFailure>,
     ) -> Result<Option<T>, Status> {
-        let is_shared = self.release(id, answer.is_ok());
-        match answer {
-            Ok(answer) => Ok(Some(answer)),
+        let is_shared = self.release(id, response.is_ok());
+        match response {
+            Ok(response) => Ok(Some(response)),
             Err(KeepaliveFailure::Transient(status)) if is_shared => {
                 self.lock().unanswered = Some(status);
                 Ok(None)
@@ -161,7 +161,7 @@ impl Lease for EtcdServices {
         let request = request.into_inner();
         let work = async move {
             check::lease_grant(&request)?;
-            if self.frontend.may_follow()
+            if self.accessor.may_follow()
                 && let Some(response) = self.forward_grant(&request, deadline).await?
             {
                 return Ok(response);
@@ -170,7 +170,7 @@ impl Lease for EtcdServices {
             let ttl = request.ttl.max(check::MIN_LEASE_TTL_S) as u64;
             let id = Some(request.id as u64).filter(|id| *id != 0);
             self.learn_term(deadline).await?;
-            let granted = self.frontend.grant(id, ttl, None, deadline).await;
+            let granted = self.accessor.grant(id, ttl, None, deadline).await;
             let granted = granted.map_err(not_leased)?;
             Ok(LeaseGrantResponse {
                 header: Some(self.header(granted.revision)),
@@ -189,15 +189,15 @@ impl Lease for EtcdServices {
         let deadline = self.deadline(request.metadata());
         let request = request.into_inner();
         let work = async move {
-            if self.frontend.may_follow()
+            if self.accessor.may_follow()
                 && let Some(response) = self.forward(&request, deadline).await?
             {
                 return Ok(response);
             }
             self.learn_term(deadline).await?;
-            let revoked = self.frontend.revoke(request.id as u64, deadline).await;
+            let revoked = self.accessor.revoke(request.id as u64, deadline).await;
             let revision = self
-                .frontend
+                .accessor
                 .deletion_revision(revoked.map_err(not_leased)?, deadline);
             Ok(LeaseRevokeResponse {
                 header: Some(self.header(revision.await)),
@@ -216,8 +216,8 @@ impl Lease for EtcdServices {
         let shutdown = self.shutdown.clone();
         let tracker = Arc::new(KeepaliveTracker::default());
         let (beginning, ending) = (tracker.clone(), tracker.clone());
-        let budget = ConnectionBudget::of(request.extensions(), &self.frontend);
-        let answers = request
+        let budget = ConnectionBudget::of(request.extensions(), &self.accessor);
+        let responses = request
             .into_inner()
             .try_filter(move |request| ready(beginning.begin(request.id)))
             .map_ok(move |request| {
@@ -226,14 +226,14 @@ impl Lease for EtcdServices {
                 async move {
                     let _charge = charge.map_err(refused)?;
                     let id = request.id;
-                    let answer = this.keep_lease_alive(request).await;
-                    tracker.end(id, answer).await
+                    let response = this.keep_lease_alive(request).await;
+                    tracker.end(id, response).await
                 }
             })
             .try_buffer_unordered(KEEPALIVES_MAX)
             .chain(once(async move { ending.finish().map(|()| None) }))
-            .try_filter_map(|answer| ready(Ok(answer)));
-        Ok(Response::new(until_stopped(answers, shutdown)))
+            .try_filter_map(|response| ready(Ok(response)));
+        Ok(Response::new(until_stopped(responses, shutdown)))
     }
 
     async fn lease_time_to_live(
@@ -243,14 +243,14 @@ impl Lease for EtcdServices {
         let deadline = self.deadline(request.metadata());
         let request = request.into_inner();
         let work = async move {
-            if self.frontend.may_follow()
+            if self.accessor.may_follow()
                 && let Some(response) = self.forward_time_to_live(&request, deadline).await?
             {
                 return Ok(response);
             }
-            let current = self.frontend.granted(deadline).await.map_err(refused)?;
+            let current = self.accessor.granted(deadline).await.map_err(refused)?;
             let header = Some(self.header(current));
-            let found = self.frontend.lease(request.id as u64, deadline).await;
+            let found = self.accessor.lease(request.id as u64, deadline).await;
             let lease = match found {
                 Ok(lease) => lease,
                 Err(LeaseError::NotFound) => {
@@ -264,7 +264,7 @@ impl Lease for EtcdServices {
                 Err(error) => return Err(not_leased(error)),
             };
             let keys = match request.keys {
-                true => self.frontend.lease_keys(&lease, deadline).await,
+                true => self.accessor.lease_keys(&lease, deadline).await,
                 false => Ok(Vec::new()),
             };
             Ok(LeaseTimeToLiveResponse {
@@ -284,14 +284,14 @@ impl Lease for EtcdServices {
     ) -> RpcResult<LeaseLeasesResponse> {
         let deadline = self.deadline(request.metadata());
         let work = async move {
-            if self.frontend.may_follow()
+            if self.accessor.may_follow()
                 && let Some(response) = self.forward_lease_list(deadline).await?
             {
                 return Ok(response);
             }
-            let current = self.frontend.granted(deadline).await.map_err(refused)?;
-            let leases = self.frontend.leases(deadline).await.map_err(not_leased)?;
-            self.frontend
+            let current = self.accessor.granted(deadline).await.map_err(refused)?;
+            let leases = self.accessor.leases(deadline).await.map_err(not_leased)?;
+            self.accessor
                 .check_current(deadline)
                 .await
                 .map_err(refused)?;
@@ -314,15 +314,15 @@ impl EtcdServices {
         &self,
         request: LeaseKeepAliveRequest,
     ) -> Result<LeaseKeepAliveResponse, KeepaliveFailure> {
-        let deadline = Instant::now() + self.frontend.options().timeout;
-        if self.frontend.may_follow()
+        let deadline = Instant::now() + self.accessor.options().timeout;
+        if self.accessor.may_follow()
             && let Some(response) = self.forward(&request, deadline).await?
         {
             return Ok(response);
         }
         let renewal = match request.id {
             0 => Err(LeaseError::NotFound),
-            id => self.frontend.keep_alive_paced(id as u64, deadline).await,
+            id => self.accessor.keep_alive_paced(id as u64, deadline).await,
         };
         let ttl = match renewal {
             Ok(ttl) => ttl.as_secs() as i64,
@@ -331,7 +331,7 @@ impl EtcdServices {
             Err(error) => return Err(error.into()),
         };
         Ok(LeaseKeepAliveResponse {
-            header: Some(self.header(self.frontend.highest())),
+            header: Some(self.header(self.accessor.highest())),
             id: request.id,
             ttl,
         })
@@ -364,12 +364,12 @@ mod tests {
     async fn a_shared_stream_survives_only_transient_failures() {
         let tracker = KeepaliveTracker::default();
         assert!(tracker.begin(1) && tracker.begin(2));
-        for answer in [
+        for response in [
             Err(Status::from(Refusal::NoLeader).into()),
             Err(Status::cancelled("forwarding timed out").into()),
             failed(Reason::Deadline),
         ] {
-            assert_eq!(tracker.end(1, answer).await.unwrap(), None);
+            assert_eq!(tracker.end(1, response).await.unwrap(), None);
         }
         assert_eq!(tracker.finish().unwrap_err().code(), Code::Unavailable);
         for (denial, code, is_delayed) in [

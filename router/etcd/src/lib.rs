@@ -47,7 +47,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{AuthAction, Frontend};
+use caucus_access::{Accessor, AuthAction};
 use caucus_accounts::ClusterPrivilege;
 use caucus_etcd_wire::etcdserverpb::ResponseHeader;
 use caucus_ring::{NodeId, Revision};
@@ -156,7 +156,7 @@ impl From<Instant> for CallDeadlines {
 /// The implementation of all etcd services.
 #[derive(Clone)]
 pub(crate) struct EtcdServices {
-    frontend: Frontend,
+    accessor: Accessor,
     node: Arc<dyn NodeFacts>,
     options: EtcdOptions,
     metrics: Arc<EtcdMetrics>,
@@ -170,27 +170,27 @@ pub(crate) struct EtcdServices {
 
 impl EtcdServices {
     fn header(&self, revision: Revision) -> ResponseHeader {
-        let map = self.frontend.map();
+        let map = self.accessor.map();
         let cluster = map.map_or(0, |map| map.cluster_id().short());
         ResponseHeader {
             cluster_id: cluster,
             member_id: u64::from(self.node.node().0),
             revision: revision.0 as i64,
-            raft_term: self.frontend.placement_facts().term,
+            raft_term: self.accessor.placement_facts().term,
         }
     }
 
     /// Authorizes an action that involves no keys.
     async fn need(&self, action: AuthAction<'_>) -> Result<(), Status> {
-        let deadline = Instant::now() + self.frontend.options().timeout;
-        let allowed = self.frontend.allow(action, deadline).await;
+        let deadline = Instant::now() + self.accessor.options().timeout;
+        let allowed = self.accessor.allow(action, deadline).await;
         allowed.map_err(reply::refused)
     }
 
     /// Like [`deadline`](Self::deadline), for range requests, which may be long. If the client sets no deadline, each
     /// step gets its own. etcd has no time limit for ranges.
     fn call_deadlines(&self, metadata: &MetadataMap, range_end: &[u8]) -> CallDeadlines {
-        let options = self.frontend.options();
+        let options = self.accessor.options();
         let usual = match range_end.is_empty() {
             true => options.timeout,
             false => self.page_timeout(),
@@ -201,15 +201,15 @@ impl EtcdServices {
     /// Returns the default timeout of a page. At a cost limit, a page waits for those of the user's other ranges, and its
     /// refusal would discard the pages that the user has paid for.
     fn page_timeout(&self) -> Duration {
-        let options = self.frontend.options();
-        match self.frontend.has_cost_limit() {
+        let options = self.accessor.options();
+        match self.accessor.has_cost_limit() {
             true => options.timeout_max.max(options.timeout),
             false => options.timeout,
         }
     }
 
     fn deadline(&self, metadata: &MetadataMap) -> Instant {
-        let options = self.frontend.options();
+        let options = self.accessor.options();
         let timeout = client_timeout(metadata)
             .unwrap_or(options.timeout)
             .min(options.timeout_max);

@@ -33,7 +33,7 @@ impl Lock for EtcdServices {
         let mut deadlines = self.deadlines(request.metadata());
         let mut request = request.into_inner();
         let work = pin!(async move {
-            if self.frontend.may_follow()
+            if self.accessor.may_follow()
                 && let Some(response) = self.forward_wait(&mut request, &mut deadlines).await?
             {
                 return Ok(response);
@@ -53,7 +53,7 @@ impl Lock for EtcdServices {
         let request = request.into_inner();
         let work = pin!(async move {
             check::unlock(&request).map_err(Refusal::relayed)?;
-            if self.frontend.may_follow()
+            if self.accessor.may_follow()
                 && let Some(response) = self.forward(&request, deadline).await?
             {
                 return Ok(response);
@@ -99,7 +99,7 @@ impl EtcdServices {
             grant_s: None,
         };
         let held = async {
-            let entered = QueueAttempt::enter(&self.frontend, queue, entry, false, None, deadline);
+            let entered = QueueAttempt::enter(&self.accessor, queue, entry, false, None, deadline);
             let (mut attempt, seen) = entered.await?;
             if value.is_some_and(|value| value != attempt.value) {
                 attempt = attempt.set_value(put, deadline).await?;
@@ -127,22 +127,22 @@ impl EtcdServices {
             return Ok(requested as u64);
         }
         let ttl_s = SESSION_TTL_S as u64;
-        let granted = self.frontend.grant(None, ttl_s, None, deadline);
+        let granted = self.accessor.grant(None, ttl_s, None, deadline);
         Ok(granted.await.map_err(not_leased)?.id)
     }
 
     /// Revokes the lease that [`session`](Self::session) granted to a failed request.
     pub(super) async fn end_session(&self, requested: i64, lease: u64) {
         if requested == 0 {
-            let deadline = Instant::now() + self.frontend.options().timeout;
+            let deadline = Instant::now() + self.accessor.options().timeout;
             // If this fails, the lease expires.
-            _ = self.frontend.revoke_released(lease, deadline).await;
+            _ = self.accessor.revoke_released(lease, deadline).await;
         }
     }
 
     /// Returns the deadline of a single step, and the client's deadline for the wait.
     pub(super) fn deadlines(&self, metadata: &MetadataMap) -> (Instant, Option<Instant>) {
-        let step = Instant::now() + self.frontend.options().timeout;
+        let step = Instant::now() + self.accessor.options().timeout;
         // A timeout that overflows the clock means no deadline.
         let until = client_timeout(metadata).and_then(|limit| Instant::now().checked_add(limit));
         (step, until)

@@ -39,7 +39,7 @@ impl Maintenance for EtcdServices {
     async fn alarm(&self, request: Request<AlarmRequest>) -> RpcResult<AlarmResponse> {
         self.need(alarms::permission(request.get_ref())).await?;
         let deadline = self.deadline(request.metadata());
-        let work = self.answer_alarm(request.into_inner(), deadline);
+        let work = self.respond_to_alarm(request.into_inner(), deadline);
         self.measured(EtcdCall::Alarm, work).await
     }
 
@@ -54,7 +54,7 @@ impl Maintenance for EtcdServices {
         let work = async {
             let done = self.node.defragment().await;
             done.map_err(|why| Status::internal(format!("caucus: {why}")))?;
-            self.frontend.record_action("defragment", None).await;
+            self.accessor.record_action("defragment", None).await;
             let (current, _) = self.seen().await;
             Ok(DefragmentResponse {
                 header: Some(self.header(current)),
@@ -95,7 +95,7 @@ impl Maintenance for EtcdServices {
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
         self.need(AuthAction::ClusterPrivilege(ClusterPrivilege::Admin))
             .await?;
-        let deadline = Instant::now() + self.frontend.options().timeout;
+        let deadline = Instant::now() + self.accessor.options().timeout;
         Ok(Response::new(self.whole_store(deadline).await?))
     }
 
@@ -105,9 +105,9 @@ impl Maintenance for EtcdServices {
     ) -> RpcResult<MoveLeaderResponse> {
         self.need(REBALANCE).await?;
         let deadline = self.deadline(request.metadata());
-        let current = self.frontend.granted(deadline).await.map_err(refused)?;
+        let current = self.accessor.granted(deadline).await.map_err(refused)?;
         let own = u64::from(self.node.node().0);
-        if self.frontend.placement_facts().leader != own {
+        if self.accessor.placement_facts().leader != own {
             return Err(Refusal::NotLeader.into());
         }
         let target = request.get_ref().target_id;
@@ -137,7 +137,7 @@ impl Maintenance for EtcdServices {
         let request = request.get_ref();
         match DowngradeAction::try_from(request.action) {
             Ok(DowngradeAction::Cancel) => Ok(Response::new(DowngradeResponse {
-                header: Some(self.header(self.frontend.highest())),
+                header: Some(self.header(self.accessor.highest())),
                 version: SHORT_VERSION.to_owned(),
             })),
             Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {
@@ -160,11 +160,11 @@ fn is_version(text: &str) -> bool {
 
 impl EtcdServices {
     async fn node_status(&self) -> Result<StatusResponse, Status> {
-        if self.frontend.may_follow() {
+        if self.accessor.may_follow() {
             self.try_catch_up().await;
         }
         let (current, has_leader) = self.seen().await;
-        let placement = self.frontend.placement_facts();
+        let placement = self.accessor.placement_facts();
         let mut errors = Vec::new();
         let leader = match has_leader {
             true => placement.leader,
@@ -204,8 +204,8 @@ impl EtcdServices {
     /// Returns the highest revision that this node has seen, and whether there is a leader. A partitioned node still
     /// responds promptly, because status requests have short timeouts.
     pub(super) async fn seen(&self) -> (Revision, bool) {
-        let has_leader = self.frontend.had_oracle().await;
-        (self.frontend.highest(), has_leader)
+        let has_leader = self.accessor.had_oracle().await;
+        (self.accessor.highest(), has_leader)
     }
 
     /// Returns the hash of all keys at a revision, which is the same on every node regardless of vnode placement.
@@ -227,15 +227,15 @@ impl EtcdServices {
             .await?;
         let mut all = Listing {
             revision: Some(moment.revision()),
-            pin: (moment.at == 0).then(|| self.frontend.pin(moment.current)),
-            near: moment.near,
+            pin: (moment.at == 0).then(|| self.accessor.pin(moment.current)),
+            prefers_local: moment.prefers_local,
             count_only: true,
             hash: true,
             ..Listing::default()
         };
         let page = match all.pin.is_some() {
-            true => self.frontend.list_first(&mut all, deadline).await,
-            false => self.frontend.list(&all, moment.current, deadline).await,
+            true => self.accessor.list_first(&mut all, deadline).await,
+            false => self.accessor.list(&all, moment.current, deadline).await,
         };
         let page = page.map_err(refused)?;
         // A broken pin moves the listing to a later revision.

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{Frontend, RequestTiming};
+use caucus_access::{Accessor, RequestTiming};
 use caucus_activity::ClientProtocol;
 use caucus_activity::slow::SlowRequest;
 use caucus_activity::traffic::REQUEST_COUNTERS;
@@ -147,15 +147,15 @@ impl EtcdServices {
         key: Bytes,
         work: impl Future<Output = Result<T, Status>> + 'a,
     ) -> impl Future<Output = Result<Response<T>, Status>> + 'a {
-        let answer = Measured::begin(self, call, key);
-        work.map(move |done| answer.end(done))
+        let response = Measured::begin(self, call, key);
+        work.map(move |done| response.end(done))
     }
 }
 
 /// A call in flight. It is recorded on drop, so cancelled calls are counted too.
 struct Measured<'a> {
     handles: &'a PerCall,
-    frontend: &'a Frontend,
+    accessor: &'a Accessor,
     key: Bytes,
     call: EtcdCall,
     begun: Instant,
@@ -168,7 +168,7 @@ impl Measured<'_> {
         handles.started(call.name()).increment(1);
         Measured {
             handles,
-            frontend: &services.frontend,
+            accessor: &services.accessor,
             key,
             call,
             begun: Instant::now(),
@@ -193,7 +193,7 @@ impl Measured<'_> {
             is_cancelled: self.code == Code::Cancelled,
             trace: trace.as_deref(),
         };
-        self.frontend
+        self.accessor
             .record_slow(ClientProtocol::Etcd, timing, || SlowRequest {
                 operation: self.call.name().to_owned(),
                 failed: self.call.is_server_error(self.code),
@@ -223,7 +223,7 @@ impl Drop for Measured<'_> {
             self.call.is_server_error(code),
             latency,
         );
-        if self.frontend.is_slow(took) {
+        if self.accessor.is_slow(took) {
             self.record_slow(took);
         }
     }

@@ -21,7 +21,7 @@ pub(super) struct ReadPoint {
     /// The current revision, which the response header reports.
     pub(super) current: Revision,
     /// Whether any replica may serve the read.
-    pub(super) near: bool,
+    pub(super) prefers_local: bool,
 }
 
 impl ReadPoint {
@@ -50,18 +50,26 @@ impl EtcdServices {
         deadline: Instant,
     ) -> Result<ReadPoint, Status> {
         if serializable {
-            let found = self.frontend.near_revision(spans, deadline).await;
-            let (current, near) = found.map_err(refused)?;
+            let found = self.accessor.near_revision(spans, deadline).await;
+            let (current, prefers_local) = found.map_err(refused)?;
             let current = current.max(EMPTY);
             // The client may have seen a newer revision through another node than the nearby replicas have.
-            if at <= current.0 as i64 || !self.frontend.had_oracle().await {
+            if at <= current.0 as i64 || !self.accessor.had_oracle().await {
                 let at = named_revision(at, current)?;
-                return Ok(ReadPoint { at, current, near });
+                return Ok(ReadPoint {
+                    at,
+                    current,
+                    prefers_local,
+                });
             }
         }
-        let current = self.frontend.granted(deadline).await.map_err(refused)?;
-        let (at, near) = (named_revision(at, current)?, false);
-        Ok(ReadPoint { at, current, near })
+        let current = self.accessor.granted(deadline).await.map_err(refused)?;
+        let (at, prefers_local) = (named_revision(at, current)?, false);
+        Ok(ReadPoint {
+            at,
+            current,
+            prefers_local,
+        })
     }
 
     /// Chooses a revision like [`moment`](Self::moment), and runs a read that has sent nothing when it fails.
@@ -99,8 +107,12 @@ impl EtcdServices {
         read: impl Fn(ReadPoint) -> F,
     ) -> Result<T, Status> {
         let attempt = move |pin: HistoryPin| {
-            let (at, current, near) = (0, pin.revision(), false);
-            let reading = read(ReadPoint { at, current, near });
+            let (at, current, prefers_local) = (0, pin.revision(), false);
+            let reading = read(ReadPoint {
+                at,
+                current,
+                prefers_local,
+            });
             async move {
                 match reading.await {
                     Err(status) if is_compacted(&status) => Err(Error::compacted(pin.revision().0)),
@@ -109,8 +121,8 @@ impl EtcdServices {
             }
         };
         let deadline = deadlines.next();
-        let pin = self.frontend.pin_latest(deadline).await.map_err(refused)?;
-        let result = self.frontend.read_pinned(pin, deadline, attempt).await;
+        let pin = self.accessor.pin_latest(deadline).await.map_err(refused)?;
+        let result = self.accessor.read_pinned(pin, deadline, attempt).await;
         result.map_err(refused)?
     }
 
@@ -121,11 +133,11 @@ impl EtcdServices {
         moment: ReadPoint,
         deadline: Instant,
     ) -> Option<ReadPoint> {
-        if !moment.near || moment.at > 0 {
+        if !moment.prefers_local || moment.at > 0 {
             return None;
         }
         let current = self
-            .frontend
+            .accessor
             .lowest_revision(spans, deadline)
             .await
             .ok()?

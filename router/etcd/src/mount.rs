@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::IntoResponse;
-use caucus_access::{Frontend, RequestCharge};
+use caucus_access::{Accessor, RequestCharge};
 use caucus_etcd_wire::codec::framed;
 use caucus_etcd_wire::etcdserverpb::auth_server::AuthServer;
 use caucus_etcd_wire::etcdserverpb::cluster_server::ClusterServer;
@@ -57,14 +57,14 @@ pub struct Mount {
 impl Mount {
     /// Builds the services. `router` is the node's anonymous handle, and `shutdown` ends open streams.
     pub fn new(
-        frontend: Frontend,
+        accessor: Accessor,
         node: Arc<dyn NodeFacts>,
         options: EtcdOptions,
         shutdown: CancellationToken,
     ) -> Mount {
-        let oracle_loss = Arc::new(OracleLoss::monitor(frontend.clone()));
+        let oracle_loss = Arc::new(OracleLoss::monitor(accessor.clone()));
         let etcd = Arc::new(EtcdServices {
-            frontend,
+            accessor,
             node,
             options,
             metrics: Arc::default(),
@@ -80,9 +80,9 @@ impl Mount {
     }
 
     /// Returns the services bound to a principal's frontend.
-    fn of(&self, frontend: &Frontend) -> Arc<EtcdServices> {
+    fn of(&self, accessor: &Accessor) -> Arc<EtcdServices> {
         Arc::new(EtcdServices {
-            frontend: frontend.clone(),
+            accessor: accessor.clone(),
             ..EtcdServices::clone(&self.etcd)
         })
     }
@@ -93,10 +93,10 @@ impl Mount {
     pub fn grpc(
         &self,
         request: Request<Incoming>,
-        caller: Option<&Frontend>,
+        caller: Option<&Accessor>,
         charge: Option<RequestCharge>,
     ) -> BoxFuture<'_, Response<Body>> {
-        let caller = caller.map(|frontend| self.of(frontend));
+        let caller = caller.map(|accessor| self.of(accessor));
         if !leaderless::requires_leader(request.headers()) {
             return self.call(request, caller, charge);
         }
@@ -105,7 +105,7 @@ impl Mount {
         }
         let path = request.uri().path().to_owned();
         let called = self.call(request, caller, charge);
-        Box::pin(called.map(move |answer| self.etcd.oracle_loss.bound(&path, answer)))
+        Box::pin(called.map(move |response| self.etcd.oracle_loss.bound(&path, response)))
     }
 
     fn call(
@@ -188,7 +188,7 @@ impl Mount {
     pub fn json<'a>(
         &'a self,
         request: Request<Incoming>,
-        caller: Option<&'a Frontend>,
+        caller: Option<&'a Accessor>,
         limit: Duration,
     ) -> BoxFuture<'a, Response<Body>> {
         Box::pin(self.call_gateway(request, caller, limit))
@@ -197,11 +197,11 @@ impl Mount {
     async fn call_gateway(
         &self,
         mut request: Request<Incoming>,
-        caller: Option<&Frontend>,
+        caller: Option<&Accessor>,
         limit: Duration,
     ) -> Response<Body> {
-        if let Some(frontend) = caller {
-            request.extensions_mut().insert(self.of(frontend));
+        if let Some(accessor) = caller {
+            request.extensions_mut().insert(self.of(accessor));
         }
         // `/v3beta/` is the prefix of the same paths from before they were stable. etcd 3.4 still serves it.
         if let Some(rest) = request.uri().path().strip_prefix(BETA)
@@ -222,8 +222,8 @@ impl Mount {
         let request = request.map(|body| charged(body, charge));
         let called = timeout(limit, self.gateway.call(request));
         match called.await {
-            Ok(Ok(answer)) if wants_leader => self.etcd.oracle_loss.bound(&path, answer),
-            Ok(Ok(answer)) => answer,
+            Ok(Ok(response)) if wants_leader => self.etcd.oracle_loss.bound(&path, response),
+            Ok(Ok(response)) => response,
             Err(Elapsed { .. }) => {
                 (StatusCode::REQUEST_TIMEOUT, "Request Timeout\n").into_response()
             }
@@ -262,7 +262,7 @@ fn fast_path(path: &str) -> Option<FastPath> {
     Some(match path {
         "/etcdserverpb.KV/Range" => |etcd, request, charge| {
             unary::call(request, charge, KV_MAX, |message| {
-                etcd.answer_range(message)
+                etcd.respond_to_range(message)
             })
         },
         "/etcdserverpb.KV/Put" => call!(Kv::put, KV_MAX),
@@ -282,7 +282,7 @@ fn service(request: &Request<SizeLimit<Incoming>>) -> &str {
 fn boxed(
     called: tonic::codegen::BoxFuture<Response<tonic::body::Body>, Infallible>,
 ) -> unary::Called {
-    Box::pin(called.map(|Ok(answer)| answer.map(Body::new)))
+    Box::pin(called.map(|Ok(response)| response.map(Body::new)))
 }
 
 /// Whether a request is gRPC.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -22,9 +22,9 @@ pub(crate) struct OracleLoss(Option<watch::Receiver<bool>>);
 
 impl OracleLoss {
     /// Starts the polling task, and returns its first subscription.
-    pub(crate) fn monitor(frontend: Frontend) -> OracleLoss {
+    pub(crate) fn monitor(accessor: Accessor) -> OracleLoss {
         let (sender, gone) = watch::channel(false);
-        tokio::spawn(poll(frontend, sender));
+        tokio::spawn(poll(accessor, sender));
         OracleLoss(Some(gone))
     }
 
@@ -55,11 +55,11 @@ impl OracleLoss {
     }
 }
 
-async fn poll(frontend: Frontend, sender: watch::Sender<bool>) {
+async fn poll(accessor: Accessor, sender: watch::Sender<bool>) {
     let mut silent = 0;
     while !sender.is_closed() {
         let next = Instant::now() + TURN;
-        silent = match frontend.has_oracle().await {
+        silent = match accessor.has_oracle().await {
             true => 0,
             false => silent + 1,
         };

@@ -94,10 +94,10 @@ async fn health(State(etcd): State<Arc<EtcdServices>>, Query(params): ProbeQuery
         String::new()
     } else {
         let deadline = Instant::now() + TIMEOUT;
-        match etcd.frontend.granted(deadline).await {
+        match etcd.accessor.granted(deadline).await {
             Err(_) => "RAFT NO LEADER".to_owned(),
             Ok(_) => {
-                let missing = etcd.frontend.readiness(deadline).await.missing();
+                let missing = etcd.accessor.readiness(deadline).await.missing();
                 missing.map_or_else(String::new, |missing| format!("RANGE ERROR:{missing}"))
             }
         }
@@ -180,9 +180,9 @@ impl EtcdServices {
             }
             ProbeCheck::Read => {
                 let deadline = Instant::now() + TIMEOUT;
-                let params = self.frontend.granted(deadline).await;
+                let params = self.accessor.granted(deadline).await;
                 params.map_err(|_| Refusal::NoLeader.to_string())?;
-                match self.frontend.readiness(deadline).await.missing() {
+                match self.accessor.readiness(deadline).await.missing() {
                     Some(missing) => Err(missing.to_owned()),
                     None => Ok(()),
                 }

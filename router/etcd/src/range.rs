@@ -1,6 +1,6 @@
 //! Range reads.
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::arrange::{arrange, cuts_first};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::range_read::{Order, Target};
@@ -21,38 +21,38 @@ pub(super) const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// Reads a key or a range, and returns it with the revision for the header.
 pub(super) async fn read(
-    frontend: &Frontend,
+    accessor: &Accessor,
     request: &RangeRequest,
     moment: ReadPoint,
     call_deadlines: CallDeadlines,
 ) -> Result<(Ranged, Revision), Status> {
     match request.range_end.is_empty() {
-        true => one(frontend, request, moment, call_deadlines.next()).await,
-        false => Box::pin(many(frontend, request, moment, call_deadlines)).await,
+        true => one(accessor, request, moment, call_deadlines.next()).await,
+        false => Box::pin(many(accessor, request, moment, call_deadlines)).await,
     }
 }
 
 async fn one(
-    frontend: &Frontend,
+    accessor: &Accessor,
     request: &RangeRequest,
     moment: ReadPoint,
     deadline: Instant,
 ) -> Result<(Ranged, Revision), Status> {
     let key = request.key.clone();
     let head = request.keys_only || request.count_only;
-    let read = match moment.near {
+    let read = match moment.prefers_local {
         true => {
             let at = (moment.revision(), request.revision <= 0);
-            frontend.get_near(key, head, at, deadline).await
+            accessor.get_near(key, head, at, deadline).await
         }
         false => {
             let at = (moment.at > 0).then_some(Revision(moment.at));
-            let read = frontend.get_at(key, head, at, moment.current, deadline);
+            let read = accessor.get_at(key, head, at, moment.current, deadline);
             read.await
         }
     };
     let read = read.map_err(refused)?;
-    let revision = match moment.near {
+    let revision = match moment.prefers_local {
         true => moment.current,
         false => read.revision,
     };
@@ -61,12 +61,12 @@ async fn one(
 
 /// Reads the latest state of one key linearizably, and returns it with the revision for the header.
 pub(super) async fn latest(
-    frontend: &Frontend,
+    accessor: &Accessor,
     request: &RangeRequest,
     deadline: Instant,
 ) -> Result<(Ranged, Revision), Status> {
     let head = request.keys_only || request.count_only;
-    let read = frontend.get_global(request.key.clone(), head, deadline);
+    let read = accessor.get_global(request.key.clone(), head, deadline);
     let read = read.await.map_err(refused)?;
     Ok((of_record(request, read.record), read.revision))
 }
@@ -84,7 +84,7 @@ fn of_record(request: &RangeRequest, record: Option<Record>) -> Ranged {
 /// Reads a range across all groups at one revision. That is the header's revision, unless the request names an older
 /// one.
 async fn many(
-    frontend: &Frontend,
+    accessor: &Accessor,
     request: &RangeRequest,
     moment: ReadPoint,
     call_deadlines: CallDeadlines,
@@ -100,14 +100,14 @@ async fn many(
     let is_whole = wanted == usize::MAX && range_read.filter.is_none() && !request.count_only;
     let by_value = range_read.target() == Target::Value;
     let span = range_read.span.clone().unwrap_or_default();
-    let pin = || frontend.pin(moment.revision());
+    let pin = || accessor.pin(moment.revision());
     let mut listing = Listing {
         start: span.start,
         end: span.end,
         keys_only: request.keys_only && !by_value,
         revision: Some(moment.revision()),
         pin: (request.revision <= 0).then(pin),
-        near: moment.near,
+        prefers_local: moment.prefers_local,
         filter: range_read.filter,
         count: !is_whole,
         count_only: request.count_only,
@@ -119,7 +119,7 @@ async fn many(
     let mut bytes = 0;
     loop {
         listing.limit = (wanted - items.len()).min(PAGE_KEYS_MAX);
-        let page = frontend
+        let page = accessor
             .list(&listing, moment.current, call_deadlines.next())
             .await;
         let page = page.map_err(refused)?;

@@ -50,7 +50,7 @@ impl EtcdServices {
     ) -> Result<Pieces, Status> {
         streams(&request)?;
         let deadline = self.page_deadline(until);
-        if self.frontend.may_follow()
+        if self.accessor.may_follow()
             && let Some(whole) = self.forward(&request, deadline).await?
         {
             return Ok(Box::pin(iter(
@@ -61,7 +61,7 @@ impl EtcdServices {
         let read_mode = (request.revision, request.serializable);
         let (request, deadlines) = (&request, deadline.into());
         if request.range_end.is_empty() || request.count_only {
-            let read = |moment| range::read(&self.frontend, request, moment, deadlines);
+            let read = |moment| range::read(&self.accessor, request, moment, deadlines);
             let read = self.read_at_moment(&spans, read_mode, deadlines, read);
             let whole = self.range_response(read.await?);
             if is_linearizable(request) {
@@ -90,7 +90,7 @@ impl EtcdServices {
     /// Fails if a former primary would confirm the holder of a lock.
     async fn check_holders(&self, kvs: &[KeyValue], until: Option<Instant>) -> Result<(), Status> {
         if kvs.iter().any(|it| it.lease != 0) {
-            let checked = self.frontend.check_current(self.page_deadline(until));
+            let checked = self.accessor.check_current(self.page_deadline(until));
             checked.await.map_err(refused)?;
         }
         Ok(())
@@ -187,8 +187,8 @@ impl RangeStreamReader {
             end: span.end,
             keys_only: request.keys_only,
             revision: Some(moment.revision()),
-            pin: (moment.at == 0).then(|| etcd.frontend.pin(moment.current)),
-            near: moment.near,
+            pin: (moment.at == 0).then(|| etcd.accessor.pin(moment.current)),
+            prefers_local: moment.prefers_local,
             count: true,
             may_shorten: true,
             read_ahead: Some(ReadAhead::default()),
@@ -241,7 +241,7 @@ impl RangeStreamReader {
         let deadline = self.etcd.page_deadline(self.until);
         let page = self
             .etcd
-            .frontend
+            .accessor
             .list(&self.listing, self.current, deadline);
         let page = page.await.map_err(refused)?;
         if std::mem::take(&mut self.listing.count) {

@@ -40,7 +40,7 @@ fn is_shareable(result: &Result<Bytes, Status>) -> bool {
 
 impl EtcdServices {
     /// Serves a single-key or range request, and returns the response encoded by [`framed`].
-    pub(super) async fn answer_range(
+    pub(super) async fn respond_to_range(
         self: Arc<Self>,
         request: Request<RangeRequest>,
     ) -> Result<Bytes, Status> {
@@ -49,12 +49,12 @@ impl EtcdServices {
         let request = request.into_inner();
         if request.range_end.is_empty() {
             let work = pin!(self.read_range(request, call_deadlines));
-            let answer = self.measured_key(EtcdCall::Range, key, work).await?;
-            return framed(answer.get_ref());
+            let response = self.measured_key(EtcdCall::Range, key, work).await?;
+            return framed(response.get_ref());
         }
         let work = Box::pin(self.read_range_with_others(request, call_deadlines));
-        let answer = self.measured_key(EtcdCall::Range, key, work).await?;
-        Ok(answer.into_inner())
+        let response = self.measured_key(EtcdCall::Range, key, work).await?;
+        Ok(response.into_inner())
     }
 
     /// Like [`read_range`](Self::read_range), but reads and encodes once for all identical concurrent requests.
@@ -66,7 +66,7 @@ impl EtcdServices {
         let span = tree::span(&request.key, &request.range_end);
         let action = AuthAction::Range(Access::Read, &span.start, &span.end);
         let admitted = self
-            .frontend
+            .accessor
             .admit_shared_scan(action, call_deadlines.next());
         let Some(charge) = admitted.await.map_err(refused)? else {
             let response = self.read_range(request, call_deadlines).await?;
@@ -75,7 +75,7 @@ impl EtcdServices {
         let request_key = request.encode_to_vec().into();
         // The shared read runs as the system, because each request is authorized separately.
         let this = EtcdServices {
-            frontend: self.frontend.as_system(),
+            accessor: self.accessor.as_system(),
             ..self.clone()
         };
         let read = move || async move {

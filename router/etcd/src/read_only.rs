@@ -29,7 +29,7 @@ impl EtcdServices {
     ) -> Result<TxnResponse, Status> {
         // As in etcd, the branch that is not taken also requires permission.
         let whole = tree::txn(request);
-        let allowed = self.frontend.allow(
+        let allowed = self.accessor.allow(
             caucus_access::AuthAction::Txn(&whole),
             call_deadlines.next(),
         );
@@ -37,7 +37,7 @@ impl EtcdServices {
         // A holder tests its lock with comparisons alone, and has not asked for a stale result.
         if request.success.is_empty() && request.failure.is_empty() {
             let checked = self
-                .frontend
+                .accessor
                 .check_comparable(&whole, call_deadlines.next());
             checked.await.map_err(reply::refused)?;
         }
@@ -54,7 +54,7 @@ impl EtcdServices {
         moment: ReadPoint,
         call_deadlines: CallDeadlines,
     ) -> Result<Result<TxnResponse, Status>, Status> {
-        let _pin = self.frontend.pin(moment.current);
+        let _pin = self.accessor.pin(moment.current);
         let mut succeeded = true;
         for compare in &request.compare {
             let range_request = RangeRequest {
@@ -71,7 +71,7 @@ impl EtcdServices {
             true => &request.success,
             false => &request.failure,
         };
-        let groups = self.frontend.map().map_or(1, |map| map.groups().len());
+        let groups = self.accessor.map().map_or(1, |map| map.groups().len());
         let mut bytes = 0;
         let mut responses = Vec::with_capacity(operations.len());
         for operation in operations {
@@ -108,7 +108,7 @@ impl EtcdServices {
         call_deadlines: CallDeadlines,
     ) -> Result<caucus_api::shard::Ranged, Status> {
         let moment = moment.fixed(range_request.revision)?;
-        let read = range::read(&self.frontend, range_request, moment, call_deadlines);
+        let read = range::read(&self.accessor, range_request, moment, call_deadlines);
         Ok(read.await?.0)
     }
 }

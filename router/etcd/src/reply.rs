@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use caucus_accounts::AlarmKind;
 use caucus_api::shard::{self, Item, Problem, Ranged, Record, TxnDone};
-use caucus_api::{ProblemKind, TxnOpAnswer};
+use caucus_api::{ProblemKind, TxnOpResponse};
 use caucus_etcd_wire::Refusal;
 use caucus_etcd_wire::etcdserverpb::request_op::Request;
 use caucus_etcd_wire::etcdserverpb::response_op::Response;
@@ -68,7 +68,7 @@ pub(super) fn refused(error: Error) -> Status {
         Reason::LeaseNotFound => Refusal::LeaseNotFound,
         Reason::Busy(_) => Refusal::TooManyRequests,
         Reason::Deadline => Refusal::Timeout,
-        Reason::Conflict | Reason::Expired | Reason::NameTaken => Refusal::LeaderChanged,
+        Reason::Conflict | Reason::Expired | Reason::IdempotencyKeyReused => Refusal::LeaderChanged,
         Reason::Unavailable(_) => match error.outcome {
             Outcome::Unknown => Refusal::Timeout,
             Outcome::Read | Outcome::NotApplied => Refusal::NoLeader,
@@ -172,30 +172,33 @@ pub(super) fn range(ranged: Ranged) -> RangeResponse {
 /// Arranges a transaction's flat results in the shape of the request. The caller sets the top-level header. Returns
 /// `None` if a branch or a result is missing.
 pub(super) fn txn(request: &TxnRequest, done: TxnDone) -> Option<TxnResponse> {
-    let writes = done.answers.iter().any(|answer| match &answer.answer {
-        Some(
-            TxnOpAnswer::Placed(_)
-            | TxnOpAnswer::Changed(_)
-            | TxnOpAnswer::Sequenced(_)
-            | TxnOpAnswer::Znodes(_),
-        ) => true,
-        Some(TxnOpAnswer::Removed(removed)) => removed.count > 0,
-        Some(TxnOpAnswer::Ranged(_) | TxnOpAnswer::Lease(_)) | None => false,
-    });
-    let mut answers = TxnResults {
+    let writes = done
+        .responses
+        .iter()
+        .any(|response| match &response.response {
+            Some(
+                TxnOpResponse::Placed(_)
+                | TxnOpResponse::Changed(_)
+                | TxnOpResponse::Sequenced(_)
+                | TxnOpResponse::Znodes(_),
+            ) => true,
+            Some(TxnOpResponse::Removed(removed)) => removed.count > 0,
+            Some(TxnOpResponse::Ranged(_) | TxnOpResponse::Lease(_)) | None => false,
+        });
+    let mut responses = TxnResults {
         path: done.path.into_iter(),
-        answers: done.answers.into_iter(),
+        responses: done.responses.into_iter(),
         revision: done.revision,
         before: done.revision.saturating_sub(u64::from(writes)),
         wrote: false,
     };
-    answers.branch(request)
+    responses.branch(request)
 }
 
 /// The transaction results that have not yet been placed in the response.
 struct TxnResults {
     path: std::vec::IntoIter<bool>,
-    answers: std::vec::IntoIter<shard::Answer>,
+    responses: std::vec::IntoIter<shard::OpResponse>,
     revision: u64,
     /// The revision before the transaction's first write, if it writes.
     before: u64,
@@ -229,9 +232,9 @@ impl TxnResults {
         if let Request::RequestTxn(inner) = request {
             return self.branch(inner).map(Response::ResponseTxn);
         }
-        let found = self.answers.next().and_then(|answer| answer.answer);
+        let found = self.responses.next().and_then(|response| response.response);
         Some(match (request, found) {
-            (Request::RequestPut(put_request), Some(TxnOpAnswer::Placed(placed))) => {
+            (Request::RequestPut(put_request), Some(TxnOpResponse::Placed(placed))) => {
                 self.wrote = true;
                 let previous = placed.previous.map(|record| Item {
                     key: put_request.key.clone(),
@@ -242,7 +245,7 @@ impl TxnResults {
                     prev_kv: previous.and_then(item_value),
                 })
             }
-            (Request::RequestDeleteRange(_), Some(TxnOpAnswer::Removed(removed))) => {
+            (Request::RequestDeleteRange(_), Some(TxnOpResponse::Removed(removed))) => {
                 self.wrote |= removed.count > 0;
                 Response::ResponseDeleteRange(DeleteRangeResponse {
                     header: self.header(),
@@ -254,7 +257,7 @@ impl TxnResults {
                         .collect(),
                 })
             }
-            (_, Some(TxnOpAnswer::Ranged(ranged))) => Response::ResponseRange(RangeResponse {
+            (_, Some(TxnOpResponse::Ranged(ranged))) => Response::ResponseRange(RangeResponse {
                 header: self.header(),
                 ..range(ranged)
             }),

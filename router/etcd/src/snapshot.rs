@@ -93,7 +93,7 @@ impl EtcdServices {
             format: backup::FORMAT,
             ..BackupSelection::default()
         };
-        let contents = self.frontend.unrecorded_contents(wanted, deadline).await;
+        let contents = self.accessor.unrecorded_contents(wanted, deadline).await;
         let (revision, mut entries) =
             contents.map_err(|problem| Status::unavailable(format!("caucus: {problem}")))?;
         let failed = |error: io::Error| Status::internal(format!("caucus: {error}"));
@@ -106,8 +106,8 @@ impl EtcdServices {
             values: BufWriter::new(values),
             at: 0,
         };
-        let frontend = self.frontend.clone();
-        let record = move |is_complete| frontend.record_manual_backup(revision, true, is_complete);
+        let accessor = self.accessor.clone();
+        let record = move |is_complete| accessor.record_manual_backup(revision, true, is_complete);
         let mut arrived = BytesMut::new();
         while let Some(some) = entries.next().await {
             arrived.extend_from_slice(&some);
@@ -214,7 +214,7 @@ impl Spool {
         plan.write(&mut blobs)?;
         blobs.flush()?;
         let sum = std::mem::replace(&mut blobs.sum, Context::new(&SHA256)).finish();
-        blobs.answer(sum.as_ref().to_vec().into())
+        blobs.respond(sum.as_ref().to_vec().into())
     }
 }
 
@@ -248,15 +248,15 @@ struct Blobs<'a> {
 }
 
 impl Blobs<'_> {
-    fn answer(&self, blob: Bytes) -> io::Result<()> {
-        let answer = SnapshotResponse {
+    fn respond(&self, blob: Bytes) -> io::Result<()> {
+        let response = SnapshotResponse {
             header: None,
             remaining_bytes: self.left,
             blob,
             version: CLUSTER_VERSION.to_owned(),
         };
         let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
-        self.to.blocking_send(answer).map_err(gone)
+        self.to.blocking_send(response).map_err(gone)
     }
 }
 
@@ -278,7 +278,7 @@ impl Write for Blobs<'_> {
         let blob = std::mem::replace(&mut self.buffer, Vec::with_capacity(BLOB_BYTES));
         self.sum.update(&blob);
         self.left -= blob.len() as u64;
-        self.answer(blob.into())
+        self.respond(blob.into())
     }
 }
 

@@ -61,7 +61,7 @@ where
             Err(status) => return status.into_http(),
         };
         *request.metadata_mut() = MetadataMap::from_headers(headers);
-        work(request).await.map_or_else(Status::into_http, answer)
+        work(request).await.map_or_else(Status::into_http, respond)
     })
 }
 
@@ -112,7 +112,7 @@ pub(super) fn decode<Q: Message + Default>(data: &[u8]) -> Option<Q> {
 }
 
 /// Returns a response with one message, followed by trailers with an OK status.
-fn answer(framed: Bytes) -> Response<Body> {
+fn respond(framed: Bytes) -> Response<Body> {
     // A map without a capacity would allocate room for six fields.
     let single = |name, value| {
         let mut fields = HeaderMap::with_capacity(1);
@@ -121,9 +121,9 @@ fn answer(framed: Bytes) -> Response<Body> {
     };
     let trailers = single(Status::GRPC_STATUS, HeaderValue::from_static("0"));
     let frames = [Frame::data(framed), Frame::trailers(trailers)].map(Ok::<_, Infallible>);
-    let mut answer = Response::new(Body::new(StreamBody::new(stream::iter(frames))));
-    *answer.headers_mut() = single(CONTENT_TYPE, GRPC_CONTENT_TYPE);
-    answer
+    let mut response = Response::new(Body::new(StreamBody::new(stream::iter(frames))));
+    *response.headers_mut() = single(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response
 }
 
 #[cfg(test)]

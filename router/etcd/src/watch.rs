@@ -56,7 +56,7 @@ impl Watch for EtcdServices {
         request: Request<Streaming<WatchRequest>>,
     ) -> RpcResult<Self::WatchStream> {
         let wants_leader = request.metadata().get(REQUIRE_LEADER);
-        let (mut watches, mut leader_gone) = (self.frontend.watches(), OracleLoss::never());
+        let (mut watches, mut leader_gone) = (self.accessor.watches(), OracleLoss::never());
         watches.delay_at_rate_limit();
         watches.end_at_gaps();
         if wants_leader.is_some_and(|wants| wants == "true") {
@@ -64,16 +64,16 @@ impl Watch for EtcdServices {
             leader_gone = OracleLoss::clone(&self.oracle_loss);
         }
         let every = self.options.watch_progress_interval;
-        let every = self.frontend.spread(every.max(PROGRESS_INTERVAL_MIN));
+        let every = self.accessor.spread(every.max(PROGRESS_INTERVAL_MIN));
         let session = EtcdWatchStream {
             watches,
-            budget: ConnectionBudget::of(request.extensions(), &self.frontend),
+            budget: ConnectionBudget::of(request.extensions(), &self.accessor),
             etcd: self.clone(),
             request_stream: Some(request.into_inner()),
             open: HashMap::new(),
             next_id: 0,
             confirmed: None,
-            answers: VecDeque::new(),
+            responses: VecDeque::new(),
             progress: StreamProgress::default(),
             every,
             next_look: Instant::now() + every,
@@ -81,15 +81,15 @@ impl Watch for EtcdServices {
             quiet: Vec::new(),
             lately: PendingProgress::default(),
             leader_gone,
-            unreadable: self.frontend.until_unreadable(),
+            unreadable: self.accessor.until_unreadable(),
             burst: 0,
         };
         // Each response moves the state and the future, so both are kept small.
-        let answers = try_unfold(Box::new(session), |mut session| async {
-            let answer = session.next().await?;
-            Ok::<_, Status>(answer.map(|answer| (answer, session)))
+        let responses = try_unfold(Box::new(session), |mut session| async {
+            let response = session.next().await?;
+            Ok::<_, Status>(response.map(|response| (response, session)))
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 }
 
@@ -105,7 +105,7 @@ struct EtcdWatchStream {
     /// The next candidate for an automatically assigned watch id.
     next_id: i64,
     confirmed: Option<ConfirmedRevision>,
-    answers: VecDeque<WatchResponse>,
+    responses: VecDeque<WatchResponse>,
     progress: StreamProgress,
     /// The interval between checks for idle watches. `next_look` is the time of the next check.
     every: Duration,
@@ -134,8 +134,8 @@ impl EtcdWatchStream {
     async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
             self.flush();
-            if let Some(answer) = self.answers.pop_front() {
-                return Ok(Some(answer));
+            if let Some(response) = self.responses.pop_front() {
+                return Ok(Some(response));
             }
             if self.request_stream.is_none() && self.open.is_empty() {
                 return Ok(None);
@@ -159,7 +159,7 @@ impl EtcdWatchStream {
                 message = self.watches.next() => self.take(message).await?,
                 () = sleep_until(self.next_look), if self.notifying > 0 => self.look(),
                 Some(()) = hold => self.progress.stop_holding(),
-                revision = self.lately.answer() => self.notify(revision),
+                revision = self.lately.respond() => self.notify(revision),
                 () = self.leader_gone.wait() => return Err(Refusal::NoLeader.into()),
                 error = &mut self.unreadable => return Err(refused(error)),
                 () = self.etcd.shutdown.cancelled() => return Err(Refusal::Stopped.into()),
@@ -178,10 +178,10 @@ impl EtcdWatchStream {
                 Ok(())
             }
             Some(RequestUnion::ProgressRequest(_)) => {
-                if self.etcd.frontend.may_follow() {
+                if self.etcd.accessor.may_follow() {
                     self.etcd.try_catch_up().await;
                 }
-                let revision = self.etcd.frontend.granted(self.deadline()).await;
+                let revision = self.etcd.accessor.granted(self.deadline()).await;
                 self.progress.request(revision.map_err(interrupted)?.0);
                 Ok(())
             }
@@ -192,10 +192,10 @@ impl EtcdWatchStream {
     /// Reads the current revision from the oracle, for a watch with this start revision.
     async fn confirm(&mut self, start: i64, deadline: Instant) -> Result<Revision, Status> {
         // A watch from now on must start after the writes that the followed store has acknowledged.
-        if start == 0 && self.etcd.frontend.may_follow() {
+        if start == 0 && self.etcd.accessor.may_follow() {
             self.etcd.catch_up(deadline).await?;
         }
-        let granted = self.etcd.frontend.granted(deadline).await;
+        let granted = self.etcd.accessor.granted(deadline).await;
         let (revision, at) = (granted.map_err(interrupted)?, Instant::now());
         self.confirmed = Some(ConfirmedRevision { revision, at });
         Ok(revision)
@@ -205,7 +205,7 @@ impl EtcdWatchStream {
         let (deadline, start) = (self.deadline(), create.start_revision);
         // The header must not be below an event that this stream has delivered.
         let delivered = Revision(self.progress.floor());
-        let (highest, now) = (self.etcd.frontend.highest().max(delivered), Instant::now());
+        let (highest, now) = (self.etcd.accessor.highest().max(delivered), Instant::now());
         let reused = self.confirmed.and_then(|it| it.reuse(start, highest, now));
         let current = match reused {
             Some(current) => current,
@@ -257,20 +257,20 @@ impl EtcdWatchStream {
             _reservation,
         };
         self.open.insert(id, Box::new(open));
-        self.answers.push_back(WatchResponse {
+        self.responses.push_back(WatchResponse {
             created: true,
-            ..self.answer(id, current)
+            ..self.respond(id, current)
         });
         Ok(())
     }
 
     /// Reports that a watch was not created.
     fn reject(&mut self, cancel_reason: String, current: Revision) {
-        self.answers.push_back(WatchResponse {
+        self.responses.push_back(WatchResponse {
             created: true,
             canceled: true,
             cancel_reason,
-            ..self.answer(NO_WATCH, current)
+            ..self.respond(NO_WATCH, current)
         });
     }
 
@@ -319,11 +319,13 @@ impl EtcdWatchStream {
     /// Queues the responses that are ready, and asks the watches for the revision that a progress request needs.
     fn flush(&mut self) {
         while let Some(update) = self.progress.pop() {
-            let answer = self.answer(update.watch, Revision(update.revision));
+            let response = self.respond(update.watch, Revision(update.revision));
             let (open, events) = (self.open.get(&update.watch), update.events);
             match open.is_some_and(|open| open.wanted.fragment) {
-                true => self.answers.extend(events::divided(answer, events)),
-                false => self.answers.push_back(WatchResponse { events, ..answer }),
+                true => self.responses.extend(events::divided(response, events)),
+                false => self
+                    .responses
+                    .push_back(WatchResponse { events, ..response }),
             }
         }
         if let Some(revision) = self.progress.take_unasked() {
@@ -363,11 +365,11 @@ impl EtcdWatchStream {
         self.progress.remove(id);
         let open = self.open.remove(&id);
         self.notifying -= usize::from(open.is_some_and(|open| open.wanted.progress_notify));
-        self.answers.push_back(WatchResponse {
+        self.responses.push_back(WatchResponse {
             canceled: true,
             compact_revision,
             cancel_reason,
-            ..self.answer(id, self.etcd.frontend.highest())
+            ..self.respond(id, self.etcd.accessor.highest())
         });
     }
 
@@ -384,7 +386,7 @@ impl EtcdWatchStream {
         }
         if !self.quiet.is_empty() {
             self.lately
-                .request_progress(&self.etcd.frontend, self.every);
+                .request_progress(&self.etcd.accessor, self.every);
         }
     }
 
@@ -402,7 +404,7 @@ impl EtcdWatchStream {
         }
     }
 
-    fn answer(&self, watch_id: i64, revision: Revision) -> WatchResponse {
+    fn respond(&self, watch_id: i64, revision: Revision) -> WatchResponse {
         WatchResponse {
             header: Some(self.etcd.header(revision)),
             watch_id,
@@ -411,7 +413,7 @@ impl EtcdWatchStream {
     }
 
     fn deadline(&self) -> Instant {
-        Instant::now() + self.etcd.frontend.options().timeout
+        Instant::now() + self.etcd.accessor.options().timeout
     }
 }
 

@@ -4,9 +4,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
-use caucus_access::{AdmissionClass, Frontend, RequestCharge};
+use caucus_access::{Accessor, AdmissionClass, RequestCharge};
 use caucus_etcd_server::{Mount, admission_class, deduct_wait, is_gateway, is_grpc, poll_priority};
-use caucus_http::reply::Answer;
+use caucus_http::reply::FullResponse;
 use caucus_http::{Mounted, Mounts, Problem, RouterError};
 use futures::future::BoxFuture;
 use http::request::Parts;
@@ -54,7 +54,7 @@ impl Mounts for Dispatch {
     fn grpc(
         &self,
         request: Request<Incoming>,
-        client_frontend: Option<&Frontend>,
+        client_frontend: Option<&Accessor>,
         charge: Option<RequestCharge>,
     ) -> BoxFuture<'_, Response<Body>> {
         self.etcd.grpc(request, client_frontend, charge)
@@ -63,7 +63,7 @@ impl Mounts for Dispatch {
     fn json<'a>(
         &'a self,
         request: Request<Incoming>,
-        client_frontend: Option<&'a Frontend>,
+        client_frontend: Option<&'a Accessor>,
         limit: Duration,
     ) -> BoxFuture<'a, Response<Body>> {
         self.etcd.json(request, client_frontend, limit)
@@ -73,7 +73,7 @@ impl Mounts for Dispatch {
         Mount::refusal(parts, error)
     }
 
-    fn console(&self, parts: &Parts) -> Result<Answer, Problem> {
-        caucus_console::answer(parts)
+    fn console(&self, parts: &Parts) -> Result<FullResponse, Problem> {
+        caucus_console::respond(parts)
     }
 }

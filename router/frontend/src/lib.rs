@@ -19,7 +19,7 @@
 //!
 //! A protocol server decodes the requests and encodes the responses of one protocol. Routing, retries and outcomes
 //! belong to the router (`caucus-router`), which is independent of protocols and recipes. All protocol servers of a
-//! node share one [`Frontend`].
+//! node share one [`Accessor`].
 //!
 //! This crate contains the listeners, the TLS handshakes and the dispatch by protocol. The protocols are in
 //! `caucus-http`, `caucus-etcd-server` and `caucus-zookeeper-server`, which do not depend on each other.
@@ -31,7 +31,7 @@ pub mod metrics;
 mod serve;
 pub mod zookeeper;
 
-pub use caucus_access::{self as access, Frontend};
+pub use caucus_access::{self as access, Accessor};
 pub use caucus_etcd_server as etcd;
 pub use caucus_recipes as recipes;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_access::{
-    CachedAuth, ClientConnections, ClientPort, ConnectionPermit, ConnectionSlot, Frontend, Peer,
+    Accessor, CachedAuth, ClientConnections, ClientPort, ConnectionPermit, ConnectionSlot, Peer,
     PortLimiter, log_disconnect,
 };
 use caucus_etcd_server::{EtcdOptions, Mount, NodeFacts};
@@ -87,22 +87,22 @@ impl Default for HttpOptions {
 /// Starts a task that serves until `shutdown` is cancelled, and ends when the last connection has closed.
 pub fn start(
     listener: TcpListener,
-    frontend: Frontend,
+    accessor: Accessor,
     options: HttpOptions,
     here: ServingNode,
     shutdown: CancellationToken,
 ) -> JoinHandle<()> {
-    tokio::spawn(accept_all(listener, frontend, options, here, shutdown))
+    tokio::spawn(accept_all(listener, accessor, options, here, shutdown))
 }
 
 async fn accept_all(
     listener: TcpListener,
-    frontend: Frontend,
+    accessor: Accessor,
     options: HttpOptions,
     here: ServingNode,
     shutdown: CancellationToken,
 ) {
-    let server = Arc::new(server(frontend, &options, here, shutdown.clone()));
+    let server = Arc::new(server(accessor, &options, here, shutdown.clone()));
     let options = Arc::new(options);
     let limiter = options
         .connections
@@ -228,12 +228,12 @@ async fn serve_connection(
 
 /// Assembles the HTTP server, with the etcd API and the console mounted on it.
 fn server(
-    frontend: Frontend,
+    accessor: Accessor,
     options: &HttpOptions,
     here: ServingNode,
     shutdown: CancellationToken,
 ) -> Server {
-    let etcd = Mount::new(frontend.clone(), here.node, options.etcd, shutdown.clone());
+    let etcd = Mount::new(accessor.clone(), here.node, options.etcd, shutdown.clone());
     let hooks = Hooks {
         mounts: Box::new(Dispatch { etcd }),
         metrics_text: here.metrics_text,
@@ -247,5 +247,5 @@ fn server(
         shutdown_grace: options.shutdown_grace,
         origins: options.origins.clone(),
     };
-    Server::new(frontend, hooks, options, shutdown)
+    Server::new(accessor, hooks, options, shutdown)
 }

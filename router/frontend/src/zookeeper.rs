@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use caucus_access::{ClientConnections, ClientPort, ConnectionSlot, Frontend, PortLimiter};
+use caucus_access::{Accessor, ClientConnections, ClientPort, ConnectionSlot, PortLimiter};
 use caucus_metrics::BackgroundTask;
 use caucus_metrics::GaugeGuard;
 pub use caucus_zookeeper_server::{
@@ -21,23 +21,23 @@ use crate::serve::{accept, enter};
 /// Starts a task that serves until `shutdown` is cancelled, and ends when the last connection has closed.
 pub fn start(
     listener: TcpListener,
-    frontend: Frontend,
+    accessor: Accessor,
     options: Options,
     connections: &ClientConnections,
     shutdown: CancellationToken,
 ) -> JoinHandle<()> {
     let limiter = connections.port(ClientPort::ZooKeeper, options.connections_max);
-    tokio::spawn(accept_all(listener, frontend, options, limiter, shutdown))
+    tokio::spawn(accept_all(listener, accessor, options, limiter, shutdown))
 }
 
 async fn accept_all(
     listener: TcpListener,
-    frontend: Frontend,
+    accessor: Accessor,
     options: Options,
     limiter: PortLimiter,
     shutdown: CancellationToken,
 ) {
-    let server = Server::new(frontend, options);
+    let server = Server::new(accessor, options);
     let tasks = TaskTracker::new();
     server.spawn_background_tasks(&tasks, &shutdown);
     loop {

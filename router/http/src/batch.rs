@@ -6,12 +6,12 @@ use std::time::Duration;
 use std::vec;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::limits::BATCH_OPERATIONS_MAX;
 use caucus_http_types::Text;
 use caucus_http_types::batch::{BatchDone, BatchOperation, BatchPut, BatchRequest};
 use caucus_ring::Revision;
-use caucus_router::{Error, HistoryPin, Op, OpAnswer};
+use caucus_router::{BatchOpResponse, Error, HistoryPin, Op};
 use futures::future::join_all;
 use futures::{StreamExt, stream};
 use http::StatusCode;
@@ -65,7 +65,7 @@ pub(super) fn operations() -> Vec<Operation> {
 /// Handles `POST /v1/batch`.
 pub(crate) async fn handle(call: HttpCall<'_>) -> Handled {
     call.only("POST")?;
-    let frontend = call.frontend;
+    let accessor = call.accessor;
     let timeout = call.checked_query(TIMEOUT).and_then(|it| call.timeout(&it));
     let timeout = timeout.map_err(Problem::of_write)?;
     let body = call.payload.read().await.map_err(Problem::of_write)?;
@@ -86,24 +86,24 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Handled {
         );
     }
     let deadline = Instant::now() + timeout;
-    let mut answers = frontend.batch(ops, deadline).await;
-    if answers.iter().any(is_leased_read)
-        && let Err(error) = frontend.check_current(deadline).await
+    let mut responses = accessor.batch(ops, deadline).await;
+    if responses.iter().any(is_leased_read)
+        && let Err(error) = accessor.check_current(deadline).await
     {
-        for answer in answers.iter_mut().filter(|it| is_leased_read(it)) {
-            *answer = Err(error.clone());
+        for response in responses.iter_mut().filter(|it| is_leased_read(it)) {
+            *response = Err(error.clone());
         }
     }
-    let revisions = answers.iter().filter_map(|answer| match answer {
-        Ok(OpAnswer::Partial(read)) => Some(read.head().revision),
-        Ok(OpAnswer::Read(_) | OpAnswer::Written(_)) | Err(_) => None,
+    let revisions = responses.iter().filter_map(|response| match response {
+        Ok(BatchOpResponse::Partial(read)) => Some(read.head().revision),
+        Ok(BatchOpResponse::Read(_) | BatchOpResponse::Written(_)) | Err(_) => None,
     });
-    let pin = revisions.min().map(|revision| frontend.pin(revision));
+    let pin = revisions.min().map(|revision| accessor.pin(revision));
     let mut encoder = BatchEncoder {
         plan: plan.into_iter(),
-        answers: answers.into(),
-        highest: frontend.highest(),
-        frontend: frontend.clone(),
+        responses: responses.into(),
+        highest: accessor.highest(),
+        accessor: accessor.clone(),
         timeout,
         _pin: pin,
     };
@@ -127,9 +127,9 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Handled {
 /// Encodes results as the client reads them. JSON escapes can make a value six times as large.
 struct BatchEncoder {
     plan: vec::IntoIter<Result<BatchOpContext, Problem>>,
-    answers: VecDeque<Result<OpAnswer, Error>>,
+    responses: VecDeque<Result<BatchOpResponse, Error>>,
     highest: Revision,
-    frontend: Frontend,
+    accessor: Accessor,
     /// The timeout of each fetch. The request's own deadline would expire while a slow client reads.
     timeout: Duration,
     /// Keeps the omitted values that later writes replace.
@@ -143,19 +143,19 @@ impl BatchEncoder {
 
     /// Fetches the next omitted values concurrently, until they fill a chunk.
     async fn fetch_omitted(&mut self) {
-        let (frontend, deadline) = (&self.frontend, Instant::now() + self.timeout);
+        let (accessor, deadline) = (&self.accessor, Instant::now() + self.timeout);
         let (mut fetches, mut bytes) = (Vec::new(), 0);
-        for (at, answer) in self.answers.iter().enumerate() {
+        for (at, response) in self.responses.iter().enumerate() {
             if bytes < CHUNK_BYTES
-                && let Ok(OpAnswer::Partial(read)) = answer
+                && let Ok(BatchOpResponse::Partial(read)) = response
             {
                 bytes += read.value_bytes();
-                fetches.push(async move { (at, frontend.complete_read(read, deadline).await) });
+                fetches.push(async move { (at, accessor.complete_read(read, deadline).await) });
             }
         }
         let fetched = join_all(fetches).await;
         for (at, read) in fetched {
-            self.answers[at] = read.map(OpAnswer::Read);
+            self.responses[at] = read.map(BatchOpResponse::Read);
         }
     }
 
@@ -166,11 +166,14 @@ impl BatchEncoder {
         while out.len() < CHUNK_BYTES
             && let Some(context) = self.plan.next()
         {
-            if matches!(self.answers.front(), Some(Ok(OpAnswer::Partial(_)))) {
+            if matches!(
+                self.responses.front(),
+                Some(Ok(BatchOpResponse::Partial(_)))
+            ) {
                 self.fetch_omitted().await;
             }
-            let written = context.and_then(|context| match self.answers.pop_front() {
-                Some(answer) => write_answer(&mut out, &context, answer?, &mut self.highest),
+            let written = context.and_then(|context| match self.responses.pop_front() {
+                Some(response) => write_response(&mut out, &context, response?, &mut self.highest),
                 None => Err(Problem::new(
                     Code::Unavailable,
                     "the operation returned no result",
@@ -191,11 +194,11 @@ impl BatchEncoder {
 }
 
 /// Whether a result may confirm the holder of a lock.
-fn is_leased_read(answer: &Result<OpAnswer, Error>) -> bool {
-    let read = match answer {
-        Ok(OpAnswer::Read(read)) => read,
-        Ok(OpAnswer::Partial(read)) => read.head(),
-        Ok(OpAnswer::Written(_)) | Err(_) => return false,
+fn is_leased_read(response: &Result<BatchOpResponse, Error>) -> bool {
+    let read = match response {
+        Ok(BatchOpResponse::Read(read)) => read,
+        Ok(BatchOpResponse::Partial(read)) => read.head(),
+        Ok(BatchOpResponse::Written(_)) | Err(_) => return false,
     };
     read.record.as_ref().is_some_and(|it| it.lease != 0)
 }
@@ -272,16 +275,16 @@ pub(crate) fn key_of(
     }
 }
 
-fn write_answer(
+fn write_response(
     out: &mut Vec<u8>,
     context: &BatchOpContext,
-    answer: OpAnswer,
+    response: BatchOpResponse,
     highest: &mut Revision,
 ) -> Result<(), Problem> {
     let start = out.len();
     let mut result = ObjectWriter::begin(out);
-    let wrote = match answer {
-        OpAnswer::Written(written) => {
+    let wrote = match response {
+        BatchOpResponse::Written(written) => {
             *highest = (*highest).max(written.revision);
             if context.is_put {
                 kv::write_put(result.field("put"), &context.key, &written.outcome)
@@ -289,7 +292,7 @@ fn write_answer(
                 kv::write_deleted(result.field("delete"), &written.outcome)
             }
         }
-        OpAnswer::Read(read) => {
+        BatchOpResponse::Read(read) => {
             *highest = (*highest).max(read.revision);
             match &read.record {
                 Some(record) => {
@@ -299,7 +302,9 @@ fn write_answer(
                 None => Err(Problem::new(Code::KeyNotFound, "no such key")),
             }
         }
-        OpAnswer::Partial(_) => Err(Problem::new(Code::Unavailable, "the value was not fetched")),
+        BatchOpResponse::Partial(_) => {
+            Err(Problem::new(Code::Unavailable, "the value was not fetched"))
+        }
     };
     result.end();
     wrote.inspect_err(|_| out.truncate(start))
@@ -330,23 +335,23 @@ mod tests {
                 kind: kind as i32,
                 ..Outcome::default()
             };
-            OpAnswer::Written(Written {
+            BatchOpResponse::Written(Written {
                 outcome,
                 revision: Revision(9),
                 position: None,
             })
         };
         for (key, record) in records() {
-            let read = OpAnswer::Read(Read {
+            let read = BatchOpResponse::Read(Read {
                 record: Some(record),
                 revision,
                 position: None,
             });
             let (put, deleted) = (written(OutcomeKind::Put), written(OutcomeKind::Deleted));
-            for (answer, is_put) in [(put, true), (read, false), (deleted, false)] {
+            for (response, is_put) in [(put, true), (read, false), (deleted, false)] {
                 let key = key.clone();
                 let context = BatchOpContext { key, is_put };
-                write_answer(&mut out, &context, answer, &mut revision).unwrap();
+                write_response(&mut out, &context, response, &mut revision).unwrap();
                 out.push(b',');
             }
         }

@@ -1,7 +1,7 @@
 //! `POST /v1/kv/{key}/increment` and `/append`: atomic read-modify-write of a value.
 
 use caucus_access::ExecutedTxn;
-use caucus_api::TxnOpAnswer;
+use caucus_api::TxnOpResponse;
 use caucus_api::shard::change::By;
 use caucus_api::txn::TxnBuilder;
 use caucus_http_types::kv::{IncrementBody, Record};
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::call::{HttpCall, TIMEOUT};
 use super::openapi::{self, Operation};
 use super::problem::{Code, Problem};
-use super::reply::{self, Answer};
+use super::reply::{self, FullResponse};
 use super::{body, condition, key, kv, txn};
 
 pub(super) fn operations() -> Vec<Operation> {
@@ -19,7 +19,7 @@ pub(super) fn operations() -> Vec<Operation> {
         openapi::post(id, path, summary)
             .query(TIMEOUT)
             .conditional()
-            .named()
+            .stores_idempotency_key()
             .returns::<Record>(200)
             .fails(&[Code::Impossible])
     };
@@ -31,7 +31,10 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Handles an in-place update. `path` is the part after `/v1/kv/`.
-pub(super) async fn handle(call: HttpCall<'_>, path: Option<&str>) -> Result<Answer, Problem> {
+pub(super) async fn handle(
+    call: HttpCall<'_>,
+    path: Option<&str>,
+) -> Result<FullResponse, Problem> {
     match path.and_then(|path| path.rsplit_once('/')) {
         Some((path, how @ ("increment" | "append"))) => {
             change(call, path, how).await.map_err(Problem::of_write)
@@ -40,7 +43,7 @@ pub(super) async fn handle(call: HttpCall<'_>, path: Option<&str>) -> Result<Ans
     }
 }
 
-async fn change(call: HttpCall<'_>, path: &str, how: &str) -> Result<Answer, Problem> {
+async fn change(call: HttpCall<'_>, path: &str, how: &str) -> Result<FullResponse, Problem> {
     let params = call.checked_query(TIMEOUT)?;
     let key = key::from_path(path)?;
     let condition = condition::of_write(&call.parts.headers)?;
@@ -56,7 +59,7 @@ async fn change(call: HttpCall<'_>, path: &str, how: &str) -> Result<Answer, Pro
     let txn = TxnBuilder::new().change(&key, by);
     let txn = txn.provided(&key, condition).build();
     let deadline = Instant::now() + timeout;
-    let transacted = call.frontend.txn(txn, name, deadline).await?;
+    let transacted = call.accessor.txn(txn, name, deadline).await?;
     if is_conditional
         && let Some(found) = ExecutedTxn::new(transacted.clone(), name.is_some())?.unmet_at()
     {
@@ -66,16 +69,21 @@ async fn change(call: HttpCall<'_>, path: &str, how: &str) -> Result<Answer, Pro
     if let Some(problem) = &done.problem {
         return Err(txn::impossible(problem));
     }
-    let changed = match done.answers.into_iter().next().and_then(|did| did.answer) {
-        Some(TxnOpAnswer::Changed(changed)) => changed.record,
+    let changed = match done
+        .responses
+        .into_iter()
+        .next()
+        .and_then(|did| did.response)
+    {
+        Some(TxnOpResponse::Changed(changed)) => changed.record,
         Some(_) | None => None,
     };
     let record = changed.ok_or_else(kv::unexpected_outcome)?;
     let mut out = Vec::new();
     kv::write_record(&mut out, &key, &record);
-    let mut answer = reply::json(StatusCode::OK, out);
-    reply::set_etag(answer.headers_mut(), record.mod_revision);
-    reply::set_revision(answer.headers_mut(), transacted.revision);
-    reply::set_hint(answer.headers_mut(), call.frontend.node_hint(&key));
-    Ok(answer)
+    let mut response = reply::json(StatusCode::OK, out);
+    reply::set_etag(response.headers_mut(), record.mod_revision);
+    reply::set_revision(response.headers_mut(), transacted.revision);
+    reply::set_hint(response.headers_mut(), call.accessor.node_hint(&key));
+    Ok(response)
 }

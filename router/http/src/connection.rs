@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use caucus_access::{
-    ConnectionBudget, Frontend, Peer, is_closed_by_client, log_disconnect, log_routine_disconnect,
+    Accessor, ConnectionBudget, Peer, is_closed_by_client, log_disconnect, log_routine_disconnect,
 };
 use caucus_http_wire::{CoalescingStream, HEADERS_BYTES_MAX};
 use caucus_tls::Stream;
@@ -65,13 +65,13 @@ pub struct Server {
 impl Server {
     /// Creates a server. `router` is the node's anonymous handle, and `shutdown` ends open streams.
     pub fn new(
-        frontend: Frontend,
+        accessor: Accessor,
         hooks: Hooks,
         options: ServerOptions,
         shutdown: CancellationToken,
     ) -> Server {
         Server {
-            dispatcher: Dispatcher::new(frontend, hooks, &options, shutdown),
+            dispatcher: Dispatcher::new(accessor, hooks, &options, shutdown),
             builder: builder(&options),
             options,
         }
@@ -136,7 +136,7 @@ async fn serve_connection(
             let is_provisional = peer.slot.is_provisional();
             peer.slot.set_busy(true);
             // Boxed because HTTP/2 moves the enclosing future several times before it is polled.
-            let answering = Box::pin(dispatcher.answer(request, &peer, budget.as_ref()));
+            let answering = Box::pin(dispatcher.respond(request, &peer, budget.as_ref()));
             let (mut answer, charge) = answering.await;
             if is_provisional {
                 peer.slot.set_busy(false);
@@ -216,11 +216,11 @@ async fn until_closing(
 }
 
 /// Returns the response to `HEAD`. Over HTTP/2, hyper would send the body, which clients treat as a protocol error.
-fn without_body(mut answer: Response<Body>) -> Response<Body> {
-    if let Some(length @ 1..) = answer.body().size_hint().exact() {
-        answer.headers_mut().insert(CONTENT_LENGTH, length.into());
+fn without_body(mut response: Response<Body>) -> Response<Body> {
+    if let Some(length @ 1..) = response.body().size_hint().exact() {
+        response.headers_mut().insert(CONTENT_LENGTH, length.into());
     }
-    whole(answer.map(|_| Default::default()))
+    whole(response.map(|_| Default::default()))
 }
 
 /// Adds the `Date` header, which hyper adds only to HTTP/1 responses. gRPC has no use for it, and both peers would pay for
@@ -242,15 +242,15 @@ fn with_date<B>(mut response: Response<B>, is_http1: bool) -> Response<B> {
 }
 
 /// Logs a failure that closes an HTTP/1 connection, and tells the client if the node is leaving.
-fn announce_close<B>(from: SocketAddr, answer: &mut Response<B>, is_leaving: bool) {
-    let status = answer.status();
-    if !status.is_success() && answer.headers().contains_key(CONNECTION) {
+fn announce_close<B>(from: SocketAddr, response: &mut Response<B>, is_leaving: bool) {
+    let status = response.status();
+    if !status.is_success() && response.headers().contains_key(CONNECTION) {
         let reason = format!("a request failed with {status}, and its body is unread");
         log_disconnect(PROTOCOL, from, &reason);
     }
     if is_leaving {
         // Announce the close in advance, so that no request is in flight when the connection closes.
-        let headers = answer.headers_mut();
+        let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
 }

@@ -1,6 +1,6 @@
 //! Applies the connection limits to the requests of a provisional connection.
 
-use caucus_access::{AuthAction, ConnectionSlot, Frontend};
+use caucus_access::{Accessor, AuthAction, ConnectionSlot};
 use caucus_accounts::ClusterPrivilege;
 use caucus_router::{Error, Reason};
 
@@ -16,7 +16,7 @@ const GRPC_ADMINISTRATION: [&str; 3] = [
 /// Establishes the connection of a request. Probes and administration are served even if that fails.
 pub(crate) async fn establish(
     slot: &ConnectionSlot,
-    client: &Frontend,
+    client: &Accessor,
     route: &Route,
     path: &str,
 ) -> Result<(), Error> {

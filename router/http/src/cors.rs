@@ -14,7 +14,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 
 use super::problem::{Code, Problem};
-use super::reply::{self, Answer};
+use super::reply::{self, FullResponse};
 
 /// The header in which a browser reports how the page's origin relates to the server. Pages cannot forge it.
 const FETCH_SITE: &str = "sec-fetch-site";
@@ -91,12 +91,12 @@ fn is_own(parts: &Parts, origin: &HeaderValue) -> bool {
 
 impl CrossOriginRequest {
     /// Returns the response to a CORS preflight, or `None` for any other request.
-    pub(super) fn permit(&self, parts: &Parts) -> Option<Answer> {
+    pub(super) fn permit(&self, parts: &Parts) -> Option<FullResponse> {
         let is_preflight = parts.method == Method::OPTIONS
             && parts.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
         is_preflight.then(|| {
-            let mut answer = reply::empty(StatusCode::NO_CONTENT);
-            let headers = answer.headers_mut();
+            let mut response = reply::empty(StatusCode::NO_CONTENT);
+            let headers = response.headers_mut();
             headers.insert(
                 ACCESS_CONTROL_ALLOW_METHODS,
                 HeaderValue::from_static(METHODS),
@@ -108,7 +108,7 @@ impl CrossOriginRequest {
             if let Some(wanted) = parts.headers.get(ACCESS_CONTROL_REQUEST_HEADERS) {
                 headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone());
             }
-            answer
+            response
         })
     }
 
@@ -186,12 +186,12 @@ mod tests {
             .ok()
             .flatten()
             .expect("a guest");
-        let mut answer = cross_origin
+        let mut response = cross_origin
             .permit(&requested)
             .expect("a preflight response");
-        cross_origin.show(answer.headers_mut());
-        let header_value = |name: &str| answer.headers()[name].to_str().expect("text").to_owned();
-        assert_eq!(answer.status(), StatusCode::NO_CONTENT);
+        cross_origin.show(response.headers_mut());
+        let header_value = |name: &str| response.headers()[name].to_str().expect("text").to_owned();
+        assert_eq!(response.status(), StatusCode::NO_CONTENT);
         assert_eq!(
             header_value("access-control-allow-origin"),
             "https://ops.example.org"

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_accounts::ClusterPrivilege;
 use caucus_http_admin::operator::no_map;
 use caucus_http_types::services::TargetGroup;
@@ -17,7 +17,7 @@ use crate::call::{HttpCall, require};
 use crate::openapi::{self, Operation, text, word};
 use crate::params::{Params, impossible};
 use crate::problem::{Code, Problem, invalid};
-use crate::reply::{self, Answer};
+use crate::reply::{self, FullResponse};
 use crate::serializable::freshness;
 
 const LABEL_PREFIX: &str = "__meta_caucus_";
@@ -59,15 +59,15 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-async fn list(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (frontend, params, deadline) = (call.frontend, call.params, call.deadline);
+async fn list(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
+    let (accessor, params, deadline) = (call.accessor, call.params, call.deadline);
     let mut targets = Targets {
         body: vec![b'['],
         port: params.number("port", 1..=65_535)?,
     };
     match params.text("source")? {
-        None | Some("services") => add_services(&mut targets, frontend, params, deadline).await?,
-        Some("nodes") => add_nodes(&mut targets, frontend, params, deadline).await?,
+        None | Some("services") => add_services(&mut targets, accessor, params, deadline).await?,
+        Some("nodes") => add_nodes(&mut targets, accessor, params, deadline).await?,
         Some(_) => return Err(impossible("source", "`services` or `nodes`")),
     }
     targets.body.push(b']');
@@ -76,14 +76,14 @@ async fn list(call: HttpCall<'_>) -> Result<Answer, Problem> {
 
 async fn add_services(
     targets: &mut Targets,
-    frontend: &Frontend,
+    accessor: &Accessor,
     params: &Params<'_>,
     deadline: Instant,
 ) -> Result<(), Problem> {
     let (service, tag) = (params.text("service")?, params.text("tag")?);
     let only_healthy = params.flag("healthy")?;
     service.map(crate::call::check_name).transpose()?;
-    let scan = RegistryScan::open(frontend, service, freshness(params)?, deadline).await?;
+    let scan = RegistryScan::open(accessor, service, freshness(params)?, deadline).await?;
     let add = |name, instance: &Instance, status| {
         if tag.is_none_or(|tag| instance.tags.iter().any(|has| has == tag))
             && (!only_healthy || status != Status::Critical)
@@ -100,11 +100,11 @@ async fn add_services(
 /// Lists the nodes of the cached cluster map, so that monitoring continues without a quorum.
 async fn add_nodes(
     targets: &mut Targets,
-    frontend: &Frontend,
+    accessor: &Accessor,
     params: &Params<'_>,
     deadline: Instant,
 ) -> Result<(), Problem> {
-    require(frontend, ClusterPrivilege::Status, deadline).await?;
+    require(accessor, ClusterPrivilege::Status, deadline).await?;
     // The cached map satisfies `serializable`, and no other value.
     if params.get("consistency").is_some() && !params.wants_serializable() {
         return Err(impossible(
@@ -118,7 +118,7 @@ async fn add_nodes(
             "`{filter}` cannot be combined with `source=nodes`"
         )));
     }
-    for node in frontend.map().ok_or_else(no_map)?.nodes() {
+    for node in accessor.map().ok_or_else(no_map)?.nodes() {
         if let Some((address, port)) = node.client_address.rsplit_once(':') {
             targets.push(address, port, node_labels(node))?;
         }

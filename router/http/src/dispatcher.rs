@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_access::{
-    AdmissionClass, AdmissionGate, AdmissionPermit, AuthAction, ConnectionBudget, Frontend, Peer,
+    Accessor, AdmissionClass, AdmissionGate, AdmissionPermit, AuthAction, ConnectionBudget, Peer,
     RequestCharge,
 };
 use caucus_accounts::ClusterPrivilege;
@@ -50,7 +50,7 @@ const DEDUCTED_WAIT_MIN: Duration = Duration::from_millis(10);
 
 /// Dispatches the requests of all connections.
 pub(super) struct Dispatcher {
-    frontend: Frontend,
+    accessor: Accessor,
     gate: AdmissionGate,
     mounts: Box<dyn Mounts>,
     routes: &'static RoutingTable,
@@ -65,23 +65,23 @@ pub(super) struct Dispatcher {
 
 impl Dispatcher {
     pub(super) fn new(
-        frontend: Frontend,
+        accessor: Accessor,
         here: Hooks,
         options: &ServerOptions,
         shutdown: CancellationToken,
     ) -> Arc<Dispatcher> {
         let routes = RoutingTable::get();
         let views = ViewSources {
-            system: frontend.as_system(),
+            system: accessor.as_system(),
             metrics_text: here.metrics_text,
             backups: here.backups,
         };
         Arc::new(Dispatcher {
-            gate: frontend.extension::<AdmissionGate>().clone(),
+            gate: accessor.extension::<AdmissionGate>().clone(),
             mounts: here.mounts,
             // A retry may wait for one timeout, and then run for another.
-            abandoned: AbandonedWrites::new(2 * frontend.options().timeout_max),
-            frontend,
+            abandoned: AbandonedWrites::new(2 * accessor.options().timeout_max),
+            accessor,
             routes,
             views,
             metrics: HttpMetrics::new(routes.count()),
@@ -94,11 +94,11 @@ impl Dispatcher {
 
     /// Whether the node is about to shut down.
     pub(super) fn is_leaving(&self) -> bool {
-        self.frontend.is_leaving()
+        self.accessor.is_leaving()
     }
 
     /// Handles a request. With a `budget`, also returns the request's share of it, which the response must keep.
-    pub(super) async fn answer(
+    pub(super) async fn respond(
         self: &Arc<Self>,
         request: Request<Incoming>,
         peer: &Peer,
@@ -121,11 +121,11 @@ impl Dispatcher {
             }
         };
         let mut client_frontend = None;
-        if self.frontend.identifies_clients() {
-            let identified = self.frontend.admit(&parts.headers, peer).await;
-            client_frontend = identified.map(Frontend::for_request);
+        if self.accessor.identifies_clients() {
+            let identified = self.accessor.admit(&parts.headers, peer).await;
+            client_frontend = identified.map(Accessor::for_request);
         }
-        let client = client_frontend.as_ref().unwrap_or(&self.frontend);
+        let client = client_frontend.as_ref().unwrap_or(&self.accessor);
         if peer.slot.is_provisional() {
             let check = connection_limits::establish(&peer.slot, client, route, parts.uri.path());
             if let Err(error) = Box::pin(check).await {
@@ -134,8 +134,8 @@ impl Dispatcher {
                 return (refusal, charge);
             }
         }
-        if let Some((budget, frontend)) = budget.zip(client_frontend.as_ref()) {
-            budget.identify(frontend);
+        if let Some((budget, accessor)) = budget.zip(client_frontend.as_ref()) {
+            budget.identify(accessor);
         }
         let target = (route, &query);
         let admitted = self.admit(target, &mut parts, &mut body, charge.as_ref(), client);
@@ -153,19 +153,20 @@ impl Dispatcher {
             trace: request_trace.as_ref().map(|traced| &*traced.trace),
         };
         let method = parts.method.clone();
-        let answering = pin!(self.answer_at(context, parts, body, charge.clone()));
-        let answer = match &request_trace {
+        let answering = pin!(self.respond_at(context, parts, body, charge.clone()));
+        let response = match &request_trace {
             None => answering.await,
             Some(request_trace) => {
-                let answer = request_trace.trace.watch(answering).await;
+                let response = request_trace.trace.watch(answering).await;
                 let (name, took) = ((&method, route.name), started.elapsed());
-                self.tracer.end(request_trace, name, answer.status(), took);
-                answer
+                self.tracer
+                    .end(request_trace, name, response.status(), took);
+                response
             }
         };
-        permit.finish(admission::is_served(&answer));
-        meter.finish(answer.status());
-        (answer, charge)
+        permit.finish(admission::is_served(&response));
+        meter.finish(response.status());
+        (response, charge)
     }
 
     /// Parses the query of a request, and selects its route.
@@ -184,7 +185,7 @@ impl Dispatcher {
         parts: &mut Parts,
         body: &mut Incoming,
         charge: Option<&RequestCharge>,
-        client: &Frontend,
+        client: &Accessor,
     ) -> Option<AdmissionPermit<'_>> {
         let is_etcd = matches!(route.service, Service::Grpc | Service::Gateway);
         let has_priority = route.service == Service::Grpc
@@ -248,7 +249,7 @@ impl Dispatcher {
         route: &Route,
         parts: &mut Parts,
     ) -> Result<RequestCharge, caucus_router::Error> {
-        budget.identify(&self.frontend);
+        budget.identify(&self.accessor);
         let fields = parts.headers.iter();
         let fields = fields.map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len());
         let path = parts.uri.path_and_query().map_or("", |path| path.as_str());
@@ -292,7 +293,7 @@ impl Dispatcher {
     }
 
     /// Boxes each kind of request separately, so that no future is as large as the largest kind.
-    fn answer_at<'a>(
+    fn respond_at<'a>(
         self: &'a Arc<Self>,
         context: HttpRequestContext<'a>,
         parts: Parts,
@@ -307,16 +308,16 @@ impl Dispatcher {
                 return Either::Left(called.map(streamed));
             }
             _ if parts.headers.contains_key(ORIGIN) => {
-                Box::pin(self.answer_browser(context, parts, body))
+                Box::pin(self.respond_to_browser(context, parts, body))
             }
-            Service::Gateway => Box::pin(self.answer_gateway(context, parts, body)),
-            _ => Box::pin(self.answer_own(context, parts, body)),
+            Service::Gateway => Box::pin(self.respond_gateway(context, parts, body)),
+            _ => Box::pin(self.respond_own(context, parts, body)),
         };
         Either::Right(boxed)
     }
 
     /// Handles a request with an `Origin` header, applying CORS and rejecting cross-site writes.
-    async fn answer_browser(
+    async fn respond_to_browser(
         self: &Arc<Self>,
         context: HttpRequestContext<'_>,
         parts: Parts,
@@ -332,18 +333,18 @@ impl Dispatcher {
         let permitted = cross_origin
             .as_ref()
             .and_then(|cross_origin| cross_origin.permit(&parts));
-        let mut answer = match (permitted, context.route.service) {
+        let mut response = match (permitted, context.route.service) {
             (Some(permitted), _) => whole(permitted),
-            (None, Service::Gateway) => self.answer_gateway(context, parts, body).await,
-            (None, _) => self.answer_own(context, parts, body).await,
+            (None, Service::Gateway) => self.respond_gateway(context, parts, body).await,
+            (None, _) => self.respond_own(context, parts, body).await,
         };
         if let Some(cross_origin) = cross_origin {
-            cross_origin.show(answer.headers_mut());
+            cross_origin.show(response.headers_mut());
         }
-        answer
+        response
     }
 
-    async fn answer_own(
+    async fn respond_own(
         self: &Arc<Self>,
         context: HttpRequestContext<'_>,
         parts: Parts,
@@ -355,10 +356,10 @@ impl Dispatcher {
             return refuse(payload, problem).await;
         }
         if context.route.is_view(&parts) {
-            return self.answer_view(context, &parts, &mut payload).await;
+            return self.respond_view(context, &parts, &mut payload).await;
         }
         let guard = SlowRequestGuard {
-            frontend: self.frontend(context),
+            accessor: self.accessor(context),
             parts: &parts,
             query: context.query,
             route: context.route,
@@ -379,19 +380,19 @@ impl Dispatcher {
         answer
     }
 
-    async fn answer_gateway(
+    async fn respond_gateway(
         &self,
         context: HttpRequestContext<'_>,
         parts: Parts,
         body: Incoming,
     ) -> Response<Body> {
         let request = Request::from_parts(parts, body);
-        let limit = self.body_timeout + self.frontend.options().timeout_max;
-        let answer = self
+        let limit = self.body_timeout + self.accessor.options().timeout_max;
+        let response = self
             .mounts
             .json(request, context.client_frontend, limit)
             .await;
-        streamed(answer)
+        streamed(response)
     }
 
     async fn handle(
@@ -402,12 +403,12 @@ impl Dispatcher {
     ) -> Handled {
         let params = Params::default();
         let call = HttpCall {
-            frontend: self.frontend(context),
+            accessor: self.accessor(context),
             parts,
             payload,
             query: context.query,
             params: &params,
-            deadline: Instant::now() + self.frontend.options().timeout,
+            deadline: Instant::now() + self.accessor.options().timeout,
             shutdown: &self.shutdown,
             views: &self.views,
         };
@@ -436,7 +437,7 @@ impl Dispatcher {
         }
     }
 
-    async fn answer_view(
+    async fn respond_view(
         &self,
         context: HttpRequestContext<'_>,
         parts: &Parts,
@@ -467,13 +468,13 @@ impl Dispatcher {
         if context.route.is_public {
             return Ok(());
         }
-        let deadline = context.started + self.frontend.options().timeout;
-        Ok(self.frontend(context).allow(auth_action, deadline).await?)
+        let deadline = context.started + self.accessor.options().timeout;
+        Ok(self.accessor(context).allow(auth_action, deadline).await?)
     }
 
     /// Returns the frontend of the request's principal, which is anonymous if the client was not authenticated.
-    fn frontend<'a>(&'a self, context: HttpRequestContext<'a>) -> &'a Frontend {
-        context.client_frontend.unwrap_or(&self.frontend)
+    fn accessor<'a>(&'a self, context: HttpRequestContext<'a>) -> &'a Accessor {
+        context.client_frontend.unwrap_or(&self.accessor)
     }
 }
 
@@ -500,6 +501,6 @@ struct HttpRequestContext<'a> {
     query: &'a Query,
     started: Instant,
     /// The client's frontend, if authentication or the audit log is enabled.
-    client_frontend: Option<&'a Frontend>,
+    client_frontend: Option<&'a Accessor>,
     trace: Option<&'a Trace>,
 }

@@ -356,7 +356,7 @@ mod tests {
             (Framing::Events, None, unresumable),
         ] {
             let (shutdown, never) = (CancellationToken::new(), std::future::pending::<Error>());
-            let answer = respond(
+            let response = respond(
                 Frames::new(form),
                 None,
                 &shutdown,
@@ -364,10 +364,10 @@ mod tests {
                 Advancing(start),
             );
             assert_eq!(
-                answer.headers().get(START_ID),
+                response.headers().get(START_ID),
                 start.map(HeaderValue::from).as_ref()
             );
-            let mut chunks = answer.into_body().into_data_stream();
+            let mut chunks = response.into_body().into_data_stream();
             assert_eq!(chunks.next().await.unwrap().unwrap(), first);
             assert_eq!(chunks.next().await.unwrap().unwrap(), second);
             shutdown.cancel();
@@ -387,8 +387,8 @@ mod tests {
     fn proxy_buffering_is_disabled() {
         for form in [Framing::Events, Framing::Lines] {
             let (shutdown, never) = (CancellationToken::new(), std::future::pending::<Error>());
-            let answer = respond(Frames::new(form), None, &shutdown, Box::pin(never), Silent);
-            assert_eq!(answer.headers()["x-accel-buffering"], "no");
+            let response = respond(Frames::new(form), None, &shutdown, Box::pin(never), Silent);
+            assert_eq!(response.headers()["x-accel-buffering"], "no");
         }
     }
 

@@ -7,7 +7,7 @@ use super::call::HttpCall;
 use super::json::ObjectWriter;
 use super::kv;
 use super::problem::Problem;
-use super::reply::{self, Answer};
+use super::reply::{self, FullResponse};
 
 /// The maximum number of changes per page.
 const LIMIT_MAX: usize = 1000;
@@ -15,20 +15,23 @@ const LIMIT_DEFAULT: usize = 100;
 const PARAMS: &[&str] = &["history", "limit", "below", "timeout", "key64"];
 
 /// Returns one page of history; its `below` field is the cursor for the next page. `path` is as for [`kv::key_of`].
-pub(super) async fn handle(call: &HttpCall<'_>, path: Option<&str>) -> Result<Answer, Problem> {
-    let (frontend, params) = (call.frontend, call.checked_query(PARAMS)?);
+pub(super) async fn handle(
+    call: &HttpCall<'_>,
+    path: Option<&str>,
+) -> Result<FullResponse, Problem> {
+    let (accessor, params) = (call.accessor, call.checked_query(PARAMS)?);
     let key = kv::key_of(path, &params, PARAMS)?;
     let limit = params.number("limit", 1..=LIMIT_MAX)?;
     let below = params.number("below", 1..=usize::MAX >> 1)?;
     let deadline = call.deadline_of(&params)?;
     let limit = limit.unwrap_or(LIMIT_DEFAULT);
     let below = below.map_or(0, |below| below as u64);
-    let (changes, revision) = frontend
+    let (changes, revision) = accessor
         .history(key.clone(), below, limit, deadline)
         .await?;
     let revisions = changes.changes.iter().map(|change| change.revision);
     // Boxed, so that the future of a plain read stays small.
-    let times = Box::pin(KnownTimes::of(frontend, revisions.collect(), deadline)).await;
+    let times = Box::pin(KnownTimes::of(accessor, revisions.collect(), deadline)).await;
     Ok(reply::object_at(revision, |object| {
         page(object, &key, &changes, &times)
     }))

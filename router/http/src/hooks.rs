@@ -4,13 +4,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
-use caucus_access::{AdmissionClass, Frontend, RequestCharge};
+use caucus_access::{Accessor, AdmissionClass, RequestCharge};
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Request, Response};
 use hyper::body::Incoming;
 
-use super::reply::Answer;
+use super::reply::FullResponse;
 use super::traces::Traces;
 use super::{Backups, MetricsText, Problem};
 
@@ -67,7 +67,7 @@ pub trait Mounts: Send + Sync {
     fn grpc(
         &self,
         request: Request<Incoming>,
-        client_frontend: Option<&Frontend>,
+        client_frontend: Option<&Accessor>,
         charge: Option<RequestCharge>,
     ) -> BoxFuture<'_, Response<Body>>;
 
@@ -75,7 +75,7 @@ pub trait Mounts: Send + Sync {
     fn json<'a>(
         &'a self,
         request: Request<Incoming>,
-        client_frontend: Option<&'a Frontend>,
+        client_frontend: Option<&'a Accessor>,
         limit: Duration,
     ) -> BoxFuture<'a, Response<Body>>;
 
@@ -83,5 +83,5 @@ pub trait Mounts: Send + Sync {
     fn refusal(&self, parts: &Parts, error: caucus_router::Error) -> Response<Body>;
 
     /// Handles a request for a file of the console.
-    fn console(&self, parts: &Parts) -> Result<Answer, Problem>;
+    fn console(&self, parts: &Parts) -> Result<FullResponse, Problem>;
 }

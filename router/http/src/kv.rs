@@ -17,7 +17,7 @@ use super::json::{self, ObjectWriter};
 use super::openapi::{self, Operation};
 use super::params::Params;
 use super::problem::{Code, Problem};
-use super::reply::{self, Answer};
+use super::reply::{self, FullResponse};
 use super::route::KEY_PREFIX;
 use super::{change, history, key, media, missing_key, serializable};
 
@@ -33,7 +33,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .query(PUT_PARAMS)
             .takes_value()
             .conditional()
-            .named()
+            .stores_idempotency_key()
             .returns::<WasPut>(200)
             .returns::<WasPut>(201)
             .fails(&[Code::LeaseNotFound])
@@ -43,7 +43,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .query(DELETE_PARAMS)
             .accepts::<KeyDeleteBody>()
             .conditional()
-            .named()
+            .stores_idempotency_key()
             .returns::<WasDeleted>(200)
     };
     vec![
@@ -70,7 +70,7 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Handles a single-key request. The key is the part of the path after `/v1/kv/`, or else in `key64`.
-pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+pub(super) async fn handle(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     let path_key = call.parts.uri.path().strip_prefix(KEY_PREFIX);
     match call.parts.method {
         Method::GET if call.query.selects("history") => history::handle(&call, path_key).await,
@@ -104,32 +104,36 @@ pub(super) fn key_of(
     }
 }
 
-async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<Answer, Problem> {
-    let (frontend, params) = (call.frontend, call.checked_query(READ_PARAMS)?);
+async fn get(
+    call: &HttpCall<'_>,
+    path_key: Option<&str>,
+    head: bool,
+) -> Result<FullResponse, Problem> {
+    let (accessor, params) = (call.accessor, call.checked_query(READ_PARAMS)?);
     let key = key_of(path_key, &params, READ_PARAMS)?;
     let condition = ReadConditions::parse(&call.parts.headers)?;
     let raw = params.flag("raw")?;
     let deadline = call.deadline_of(&params)?;
     let (is_global, at) = (params.wants_global()?, params.revision()?);
     let read = if params.wants_serializable() {
-        Box::pin(serializable::get(frontend, key.clone(), head, at, deadline)).await?
+        Box::pin(serializable::get(accessor, key.clone(), head, at, deadline)).await?
     } else if is_global && at.is_none() {
-        Box::pin(frontend.get_global(key.clone(), head, deadline)).await?
+        Box::pin(accessor.get_global(key.clone(), head, deadline)).await?
     } else {
         let at_least = match is_global {
-            true => frontend.granted(deadline).await?,
+            true => accessor.granted(deadline).await?,
             false => Revision(0),
         };
-        let read = frontend.get_at(key.clone(), head, at, at_least, deadline);
+        let read = accessor.get_at(key.clone(), head, at, at_least, deadline);
         read.await?
     };
     let is_leased = read.record.as_ref().is_some_and(|it| it.lease != 0);
     if is_leased && at.is_none() && !params.wants_serializable() {
-        frontend.check_current(deadline).await?;
+        accessor.check_current(deadline).await?;
     }
-    let hint = frontend.node_hint(&key);
+    let hint = accessor.node_hint(&key);
     let found = read.record.as_ref().map(|record| record.mod_revision);
-    let mut answer = match (condition.judge(found), read.record) {
+    let mut response = match (condition.judge(found), read.record) {
         (PreconditionResult::Failed, _) => {
             return Err(Problem::condition_failed(found.unwrap_or(0)));
         }
@@ -145,25 +149,25 @@ async fn get(call: &HttpCall<'_>, path_key: Option<&str>, head: bool) -> Result<
             return Ok(missing);
         }
         (PreconditionResult::NotModified, Some(_)) => reply::empty(StatusCode::NOT_MODIFIED),
-        (PreconditionResult::Answer, Some(record)) if raw || head => raw_record(record, head),
-        (PreconditionResult::Answer, Some(record)) => {
+        (PreconditionResult::Response, Some(record)) if raw || head => raw_record(record, head),
+        (PreconditionResult::Response, Some(record)) => {
             let mut out = Vec::with_capacity(key.len() + record.value.len() + 192);
             write_record(&mut out, &key, &record);
             reply::json(StatusCode::OK, out)
         }
     };
-    let headers = answer.headers_mut();
+    let headers = response.headers_mut();
     reply::set_revision(headers, read.revision);
     reply::set_position(headers, read.position);
     reply::set_hint(headers, hint);
     if let Some(found) = found {
         reply::set_etag(headers, found);
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Returns the bare value with its media type.
-pub(crate) fn raw_record(mut record: Record, head: bool) -> Answer {
+pub(crate) fn raw_record(mut record: Record, head: bool) -> FullResponse {
     // `HEAD` does not read the value.
     if !head
         && let Some(Err(media::JsonFault::Malformed(_))) =
@@ -177,13 +181,15 @@ pub(crate) fn raw_record(mut record: Record, head: bool) -> Answer {
         &record.content_type[..],
         "" | media::BYTES | media::TEXT | media::JSON
     );
-    let mut answer = reply::typed(StatusCode::OK, content_type, record.value);
+    let mut response = reply::typed(StatusCode::OK, content_type, record.value);
     if !is_plain {
         // The value may be HTML. Sandbox it, or its scripts would run with a console user's session.
         let policy = HeaderValue::from_static("sandbox");
-        answer.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
+        response
+            .headers_mut()
+            .insert(CONTENT_SECURITY_POLICY, policy);
     }
-    answer
+    response
 }
 
 /// Writes a key and its record. Listings and batches use the same format.
@@ -191,7 +197,7 @@ pub(super) fn write_record(out: &mut Vec<u8>, key: &[u8], record: &Record) {
     json::object(out, |object| object.record(key, record, false));
 }
 
-async fn put(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Problem> {
+async fn put(call: HttpCall<'_>, path_key: Option<&str>) -> Result<FullResponse, Problem> {
     let params = call.checked_query(PUT_PARAMS)?;
     let key = key_of(path_key, &params, PUT_PARAMS)?;
     let condition = condition::of_write(&call.parts.headers)?;
@@ -205,7 +211,7 @@ async fn put(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Probl
         put.lease = params.lease()?.unwrap_or(0);
     }
     let deadline = Instant::now() + timeout;
-    let written = call.frontend.write(write, name, deadline).await?;
+    let written = call.accessor.write(write, name, deadline).await?;
     let mut body = Vec::with_capacity(key.len() + 96);
     write_put(&mut body, &key, &written.outcome)?;
     let status = if written.outcome.version == 1 {
@@ -213,12 +219,12 @@ async fn put(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Probl
     } else {
         StatusCode::OK
     };
-    let mut answer = reply::json(status, body);
-    reply::set_etag(answer.headers_mut(), written.outcome.revision);
-    reply::set_hint(answer.headers_mut(), call.frontend.node_hint(&key));
-    reply::set_revision(answer.headers_mut(), written.revision);
-    reply::set_position(answer.headers_mut(), written.position);
-    Ok(answer)
+    let mut response = reply::json(status, body);
+    reply::set_etag(response.headers_mut(), written.outcome.revision);
+    reply::set_hint(response.headers_mut(), call.accessor.node_hint(&key));
+    reply::set_revision(response.headers_mut(), written.revision);
+    reply::set_position(response.headers_mut(), written.position);
+    Ok(response)
 }
 
 /// Checks the size of a value.
@@ -286,7 +292,7 @@ fn if_revision(body: &[u8]) -> Result<Option<u64>, Problem> {
     }
 }
 
-async fn delete(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Problem> {
+async fn delete(call: HttpCall<'_>, path_key: Option<&str>) -> Result<FullResponse, Problem> {
     let params = call.checked_query(DELETE_PARAMS)?;
     let key = key_of(path_key, &params, DELETE_PARAMS)?;
     let mut condition = condition::of_write(&call.parts.headers)?;
@@ -308,14 +314,14 @@ async fn delete(call: HttpCall<'_>, path_key: Option<&str>) -> Result<Answer, Pr
     }
     let name = call.idempotency_key_in(&[b"delete", &key], &params, content)?;
     let delete = delete_of(key.clone(), condition);
-    let written = call.frontend.write(delete, name, deadline).await?;
+    let written = call.accessor.write(delete, name, deadline).await?;
     let mut body = Vec::with_capacity(48);
     write_deleted(&mut body, &written.outcome)?;
-    let mut answer = reply::json(StatusCode::OK, body);
-    reply::set_hint(answer.headers_mut(), call.frontend.node_hint(&key));
-    reply::set_revision(answer.headers_mut(), written.revision);
-    reply::set_position(answer.headers_mut(), written.position);
-    Ok(answer)
+    let mut response = reply::json(StatusCode::OK, body);
+    reply::set_hint(response.headers_mut(), call.accessor.node_hint(&key));
+    reply::set_revision(response.headers_mut(), written.revision);
+    reply::set_position(response.headers_mut(), written.position);
+    Ok(response)
 }
 
 /// Writes the result of a delete, or returns an error if its condition failed.

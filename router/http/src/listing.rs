@@ -16,7 +16,7 @@ use super::json::{self, ObjectWriter};
 use super::openapi::{self, Operation};
 use super::params::{Params, impossible};
 use super::problem::{Code, Problem};
-use super::reply::{self, Answer};
+use super::reply::{self, FullResponse};
 use caucus_api::range::prefix_end;
 
 pub(super) const PARAMS: &[&str] = &[
@@ -53,27 +53,27 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 /// Handles `GET /v1/kv`.
-pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+pub(super) async fn handle(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     if call.method() != Method::GET {
         return Err(Problem::method_not_allowed(METHODS));
     }
-    let (frontend, params) = (call.frontend, call.checked_query(PARAMS)?);
+    let (accessor, params) = (call.accessor, call.checked_query(PARAMS)?);
     let mut listing = listing(&params, PAGE_KEYS_MAX)?;
     let deadline = call.deadline_of(&params)?;
     // Read all groups, and all following pages, at one revision.
     if params.wants_global()? && listing.revision.is_none() {
-        listing.read_at(frontend.pin_latest(deadline).await?);
+        listing.read_at(accessor.pin_latest(deadline).await?);
     }
     if params.wants_serializable() {
-        super::serializable::choose_revision(frontend, &mut listing, deadline).await?;
+        super::serializable::choose_revision(accessor, &mut listing, deadline).await?;
     }
-    let page = frontend.list_first(&mut listing, deadline).await?;
+    let page = accessor.list_first(&mut listing, deadline).await?;
     if has_leased_key(&page.items) && wants_latest(&params) {
-        frontend.check_current(deadline).await?;
+        accessor.check_current(deadline).await?;
     }
-    let mut answer = reply::json(StatusCode::OK, page_json(&page, &listing));
-    reply::set_revision(answer.headers_mut(), page.revision);
-    Ok(answer)
+    let mut response = reply::json(StatusCode::OK, page_json(&page, &listing));
+    reply::set_revision(response.headers_mut(), page.revision);
+    Ok(response)
 }
 
 /// Whether the client expects current keys.

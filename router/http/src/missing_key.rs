@@ -52,17 +52,17 @@ pub(crate) async fn suggestion(
     at: Option<Revision>,
     deadline: Instant,
 ) -> Option<Problem> {
-    let budget: &tokio::sync::Mutex<SuggestionBudget> = call.frontend.extension();
+    let budget: &tokio::sync::Mutex<SuggestionBudget> = call.accessor.extension();
     let (mut budget, started) = (budget.try_lock().ok()?, Instant::now());
     if !budget.allows(started) || key.len() >= KEY_BYTES_MAX {
         return None;
     }
     let other = Bytes::from([b"/".as_slice(), key].concat());
-    if !call.frontend.may_see_key(&other) {
+    if !call.accessor.may_see_key(&other) {
         return None;
     }
     // The user did not request this read, so it must not count against the user's rate limit.
-    let system = call.frontend.as_system();
+    let system = call.accessor.as_system();
     let deadline = deadline.min(started + LOOKUP_TIMEOUT);
     let read = system.get_at(other.clone(), true, at, Revision(0), deadline);
     let exists = read.await.is_ok_and(|read| read.record.is_some());

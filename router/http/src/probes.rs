@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::call::HttpCall;
 use super::openapi::{Operation, get};
 use super::problem::Problem;
-use super::reply::{self, Answer, Reply};
+use super::reply::{self, FullResponse, Reply};
 
 const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The timeout of a readiness probe.
@@ -42,28 +42,28 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-async fn healthz(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let mut answer = plain("ok\n".to_owned());
-    reply::set_node(answer.headers_mut(), call.frontend.local_node());
+async fn healthz(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
+    let mut response = plain("ok\n".to_owned());
+    reply::set_node(response.headers_mut(), call.accessor.local_node());
     // An alarm prevents recorded responses.
-    if call.frontend.alarms().is_empty() {
+    if call.accessor.alarms().is_empty() {
         let full = HeaderValue::from_static("full");
-        answer.headers_mut().insert("caucus-idempotency", full);
+        response.headers_mut().insert("caucus-idempotency", full);
     }
-    Ok(answer)
+    Ok(response)
 }
 
-async fn metrics(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn metrics(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     Ok(plain((call.views.metrics_text)()))
 }
 
-fn plain(text: String) -> Answer {
+fn plain(text: String) -> FullResponse {
     reply::typed(StatusCode::OK, HeaderValue::from_static(PLAIN), text)
 }
 
 /// Handles `GET /readyz`: whether this node has caught up and can reach a data group. A request with parameters goes to
 /// etcd's probe of the same name, which has a different response format.
-async fn readyz(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn readyz(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     let deadline = Instant::now() + READY_TIMEOUT;
     let readiness = call.views.system.node_readiness(deadline).await;
     let Some(reason) = readiness.missing() else {

@@ -1,7 +1,7 @@
 //! Reads with `consistency=serializable`, which nearby replicas serve without a quorum.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::Span;
 use caucus_recipes::Freshness;
 use caucus_ring::Revision;
@@ -22,7 +22,7 @@ pub(crate) fn freshness(params: &Params<'_>) -> Result<Freshness, Problem> {
 
 /// Reads a key at the revision `at`, or at the latest revision that the nearby replicas have.
 pub(super) async fn get(
-    frontend: &Frontend,
+    accessor: &Accessor,
     key: Bytes,
     head: bool,
     at: Option<Revision>,
@@ -32,41 +32,41 @@ pub(super) async fn get(
         start: key.clone(),
         ..Span::default()
     };
-    match get_once(frontend, (key.clone(), span), head, at, deadline).await {
+    match get_once(accessor, (key.clone(), span), head, at, deadline).await {
         // A compaction has passed the revision that this node chose.
         Err(error) if at.is_none() && matches!(error.reason, Reason::Compacted { .. }) => {
-            Box::pin(frontend.get_at(key, head, None, Revision(0), deadline)).await
+            Box::pin(accessor.get_at(key, head, None, Revision(0), deadline)).await
         }
         read => read,
     }
 }
 
 async fn get_once(
-    frontend: &Frontend,
+    accessor: &Accessor,
     (key, span): (Bytes, Span),
     head: bool,
     at: Option<Revision>,
     deadline: Instant,
 ) -> Result<Read, Error> {
-    match near_revision(frontend, span, at, deadline).await? {
+    match near_revision(accessor, span, at, deadline).await? {
         Some((revision, true)) => {
             let at = (revision, at.is_none());
-            frontend.get_near(key, head, at, deadline).await
+            accessor.get_near(key, head, at, deadline).await
         }
         Some((revision, false)) => {
-            let read = frontend.get_at(key, head, Some(revision), revision, deadline);
+            let read = accessor.get_at(key, head, Some(revision), revision, deadline);
             Ok(Read {
                 revision,
                 ..read.await?
             })
         }
-        None => frontend.get_at(key, head, at, Revision(0), deadline).await,
+        None => accessor.get_at(key, head, at, Revision(0), deadline).await,
     }
 }
 
 /// Gives a listing one revision, and directs it to the nearby replicas if they have that revision.
 pub(super) async fn choose_revision(
-    frontend: &Frontend,
+    accessor: &Accessor,
     listing: &mut Listing,
     deadline: Instant,
 ) -> Result<(), Error> {
@@ -76,24 +76,24 @@ pub(super) async fn choose_revision(
         range: true,
         ..Span::default()
     };
-    let found = near_revision(frontend, span, listing.revision, deadline).await?;
-    listing.near = found.is_some_and(|(_, near)| near);
+    let found = near_revision(accessor, span, listing.revision, deadline).await?;
+    listing.prefers_local = found.is_some_and(|(_, prefers_local)| prefers_local);
     match (listing.revision, found) {
         (Some(_), _) => {}
-        (None, Some((revision, _))) => listing.read_at(frontend.pin(revision)),
-        (None, None) => listing.read_at(frontend.pin_latest(deadline).await?),
+        (None, Some((revision, _))) => listing.read_at(accessor.pin(revision)),
+        (None, None) => listing.read_at(accessor.pin_latest(deadline).await?),
     }
     Ok(())
 }
 
 /// Returns the revision to read at and whether nearby replicas can serve it, or `None` if `wanted` is newer.
 async fn near_revision(
-    frontend: &Frontend,
+    accessor: &Accessor,
     span: Span,
     wanted: Option<Revision>,
     deadline: Instant,
 ) -> Result<Option<(Revision, bool)>, Error> {
-    let (latest, near) = frontend.near_revision(&[span], deadline).await?;
+    let (latest, prefers_local) = accessor.near_revision(&[span], deadline).await?;
     let is_known = latest.0 > 0 && Some(latest) >= wanted;
-    Ok(is_known.then(|| (wanted.unwrap_or(latest), near)))
+    Ok(is_known.then(|| (wanted.unwrap_or(latest), prefers_local)))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_access::{Frontend, RequestTiming};
+use caucus_access::{Accessor, RequestTiming};
 use caucus_activity::ClientProtocol;
 use caucus_activity::slow::SlowRequest;
 use caucus_router::Trace;
@@ -17,7 +17,7 @@ use crate::services::Service;
 
 /// A request in flight. It is checked on drop, so a request that its client has abandoned is recorded too.
 pub(crate) struct SlowRequestGuard<'a> {
-    pub(crate) frontend: &'a Frontend,
+    pub(crate) accessor: &'a Accessor,
     pub(crate) parts: &'a Parts,
     pub(crate) query: &'a Query,
     pub(crate) route: &'static Route,
@@ -31,7 +31,7 @@ impl Drop for SlowRequestGuard<'_> {
     fn drop(&mut self) {
         let (status, took) = self.response.unzip();
         let took = took.unwrap_or_else(|| self.started.elapsed());
-        if self.frontend.is_slow(took) {
+        if self.accessor.is_slow(took) {
             self.record(status, took);
         }
     }
@@ -55,7 +55,7 @@ impl SlowRequestGuard<'_> {
             is_cancelled: status.is_none(),
             trace: self.trace,
         };
-        self.frontend
+        self.accessor
             .record_slow(ClientProtocol::Http, timing, || SlowRequest {
                 operation: format!("{:.16} {}", self.parts.method.as_str(), self.route.name),
                 result: status

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 
 use axum::body::Body;
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::holders::has_leased_key;
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_http_types::kv::ListingEnd;
@@ -34,20 +34,20 @@ pub(crate) fn is_requested(headers: &HeaderMap) -> bool {
 
 /// Starts a stream. An invalid request or a failure of the first page returns an error response instead.
 pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
-    let (frontend, params) = (call.frontend, call.checked_query(listing::PARAMS)?);
+    let (accessor, params) = (call.accessor, call.checked_query(listing::PARAMS)?);
     let limit_max = usize::MAX >> 1;
     let limit = params.number("limit", 1..=limit_max)?;
     let mut listing = listing::listing(&params, limit_max)?;
     let timeout = call.timeout(&params)?;
     let deadline = Instant::now() + timeout;
     if params.wants_serializable() {
-        super::serializable::choose_revision(frontend, &mut listing, deadline).await?;
+        super::serializable::choose_revision(accessor, &mut listing, deadline).await?;
     }
     if listing.revision.is_none() {
-        listing.read_at(frontend.pin_latest(deadline).await?);
+        listing.read_at(accessor.pin_latest(deadline).await?);
     }
     let mut rest = RemainingListing {
-        frontend: frontend.clone(),
+        accessor: accessor.clone(),
         timeout,
         listing,
         left: limit.unwrap_or(usize::MAX),
@@ -70,7 +70,7 @@ pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem>
 
 /// The remaining part of a listing.
 struct RemainingListing {
-    frontend: Frontend,
+    accessor: Accessor,
     /// The timeout per page.
     timeout: std::time::Duration,
     listing: Listing,
@@ -81,20 +81,20 @@ struct RemainingListing {
 
 enum ListingStep {
     Page(Page, RemainingListing),
-    Ask(RemainingListing),
+    ApiRequest(RemainingListing),
     Nothing,
 }
 
 impl RemainingListing {
     async fn page(&mut self, is_first: bool, deadline: Instant) -> Result<Page, Error> {
         self.listing.limit = self.left.min(PAGE_KEYS_MAX);
-        let (frontend, listing) = (&self.frontend, &mut self.listing);
+        let (accessor, listing) = (&self.accessor, &mut self.listing);
         let page = match is_first {
-            true => frontend.list_first(listing, deadline).await?,
-            false => frontend.list(listing, Revision(0), deadline).await?,
+            true => accessor.list_first(listing, deadline).await?,
+            false => accessor.list(listing, Revision(0), deadline).await?,
         };
         if self.wants_latest && has_leased_key(&page.items) {
-            self.frontend.check_current(deadline).await?;
+            self.accessor.check_current(deadline).await?;
         }
         Ok(page)
     }
@@ -104,7 +104,7 @@ async fn next(state: ListingStep) -> Option<(Bytes, ListingStep)> {
     let (page, mut rest) = match state {
         ListingStep::Nothing => return None,
         ListingStep::Page(page, rest) => (page, rest),
-        ListingStep::Ask(mut rest) => {
+        ListingStep::ApiRequest(mut rest) => {
             let deadline = Instant::now() + rest.timeout;
             match rest.page(false, deadline).await {
                 Ok(page) => (page, rest),
@@ -129,7 +129,7 @@ async fn next(state: ListingStep) -> Option<(Bytes, ListingStep)> {
     match page.next {
         Some(start) if rest.left > 0 => {
             rest.listing.start = start;
-            Some((out.into(), ListingStep::Ask(rest)))
+            Some((out.into(), ListingStep::ApiRequest(rest)))
         }
         cut => {
             let end = ListingEnd {

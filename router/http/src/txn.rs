@@ -12,7 +12,7 @@ use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{
     self, Change, Compare, Operation, Place, RangeRead, Remove, Span, Txn, TxnDone,
 };
-use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
+use caucus_api::{ProblemKind, TxnOp, TxnOpResponse};
 use caucus_http_types::txn::{
     self as shown, Is, Txn as TxnBody, TxnCompare, TxnNumber, TxnOperation, TxnPut, TxnSpan,
 };
@@ -25,7 +25,7 @@ use super::json::{self, ObjectWriter};
 use super::lease;
 use super::openapi::{self, Operation as Route};
 use super::problem::{Code, Problem, invalid};
-use super::reply::{self, Answer};
+use super::reply::{self, FullResponse};
 use super::{body, kv, media, value};
 
 pub(super) fn operations() -> Vec<Route> {
@@ -42,7 +42,7 @@ pub(super) fn operations() -> Vec<Route> {
                     { "get": { "prefix": "/stock/" } },
                 ],
             }))
-            .named()
+            .stores_idempotency_key()
             .returns::<shown::TxnDone>(200)
             .fails(&[Code::Impossible, Code::KeyEmpty, Code::KeyTooLong])
             .fails(&[Code::ConditionFailed, Code::Compacted, Code::FutureRevision])
@@ -51,7 +51,7 @@ pub(super) fn operations() -> Vec<Route> {
 }
 
 /// Handles `POST /v1/txn`.
-pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
+pub(super) async fn handle(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     call.only("POST")?;
     let timeout = call.checked_query(TIMEOUT).and_then(|it| call.timeout(&it));
     let timeout = timeout.map_err(Problem::of_write)?;
@@ -60,22 +60,22 @@ pub(super) async fn handle(call: HttpCall<'_>) -> Result<Answer, Problem> {
     let smallest = smallest_key(&mut txn);
     let name = call.idempotency_key_in(&[b"txn", &smallest], call.params, Some(&body))?;
     let deadline = Instant::now() + timeout;
-    let transacted = call.frontend.txn(txn.clone(), name, deadline).await;
+    let transacted = call.accessor.txn(txn.clone(), name, deadline).await;
     let transacted = transacted.or_else(Transacted::branches_only)?;
     if caucus_api::txn::reads_only(&txn) {
-        call.frontend.check_comparable(&txn, deadline).await?;
+        call.accessor.check_comparable(&txn, deadline).await?;
         if reads_latest(&txn) && returns_leased_key(&transacted.done) {
-            call.frontend.check_current(deadline).await?;
+            call.accessor.check_current(deadline).await?;
         }
     }
     if let Some(problem) = &transacted.done.problem {
         return Err(assertion::rejection(&mut txn, *problem).of_write());
     }
-    let mut answer = reply::object_at(transacted.revision, |object| {
+    let mut response = reply::object_at(transacted.revision, |object| {
         write_done(object, &txn, &transacted.done);
     });
-    reply::set_position(answer.headers_mut(), transacted.position);
-    Ok(answer)
+    reply::set_position(response.headers_mut(), transacted.position);
+    Ok(response)
 }
 
 fn parse(body: &Bytes) -> Result<Txn, Problem> {
@@ -312,22 +312,22 @@ pub(super) fn impossible(problem: &shard::Problem) -> Problem {
 
 fn write_done(object: &mut ObjectWriter<'_>, txn: &Txn, done: &TxnDone) {
     let mut path = done.path.iter().copied();
-    let mut answers = done.answers.iter();
-    write_branch(object, txn, done.revision, &mut path, &mut answers);
+    let mut responses = done.responses.iter();
+    write_branch(object, txn, done.revision, &mut path, &mut responses);
     object.number("revision", done.revision);
     if done.forgotten {
         object.boolean("results_forgotten", true);
     }
 }
 
-type OpResults<'a> = std::slice::Iter<'a, shard::Answer>;
+type OpResults<'a> = std::slice::Iter<'a, shard::OpResponse>;
 
 fn write_branch(
     object: &mut ObjectWriter<'_>,
     txn: &Txn,
     revision: u64,
     path: &mut dyn Iterator<Item = bool>,
-    answers: &mut OpResults<'_>,
+    responses: &mut OpResults<'_>,
 ) {
     let succeeded = path.next().unwrap_or(false);
     object.boolean("succeeded", succeeded);
@@ -341,36 +341,38 @@ fn write_branch(
         operations,
         |result, operation| match &operation.operation {
             Some(TxnOp::Txn(inner)) => json::object(result.field("txn"), |nested| {
-                write_branch(nested, inner, revision, path, answers);
+                write_branch(nested, inner, revision, path, responses);
             }),
             Some(kind) => {
-                let answer = answers.next().and_then(|answer| answer.answer.as_ref());
-                write_answer(result, kind, answer, revision);
+                let response = responses
+                    .next()
+                    .and_then(|response| response.response.as_ref());
+                write_response(result, kind, response, revision);
             }
             None => {}
         },
     );
 }
 
-fn write_answer(
+fn write_response(
     result: &mut ObjectWriter<'_>,
     requested: &TxnOp,
-    did: Option<&TxnOpAnswer>,
+    did: Option<&TxnOpResponse>,
     revision: u64,
 ) {
     match (requested, did) {
-        (TxnOp::Place(place), Some(TxnOpAnswer::Placed(_))) => {
+        (TxnOp::Place(place), Some(TxnOpResponse::Placed(_))) => {
             let mut put = ObjectWriter::begin(result.field("put"));
             put.key(&place.key);
             put.number("revision", revision);
             put.end();
         }
-        (_, Some(TxnOpAnswer::Removed(removed))) => {
+        (_, Some(TxnOpResponse::Removed(removed))) => {
             let mut delete = ObjectWriter::begin(result.field("delete"));
             delete.number("deleted", removed.count);
             delete.end();
         }
-        (_, Some(TxnOpAnswer::Ranged(ranged))) => {
+        (_, Some(TxnOpResponse::Ranged(ranged))) => {
             let mut get = ObjectWriter::begin(result.field("get"));
             get.number("count", ranged.count);
             let items = ranged.items.iter();
@@ -380,7 +382,7 @@ fn write_answer(
             });
             get.end();
         }
-        (TxnOp::Change(change), Some(TxnOpAnswer::Changed(changed))) => {
+        (TxnOp::Change(change), Some(TxnOpResponse::Changed(changed))) => {
             if let Some(record) = &changed.record {
                 kv::write_record(result.field("changed"), &change.key, record);
             }
@@ -420,23 +422,23 @@ mod tests {
         let body = r#"{"then": [{"put": {"key": "a", "value": 1}}, {"delete": {"key": "b"}},
             {"txn": {"else": [{"get": {"prefix": ""}}, {"increment": {"key": "c", "by": 1}}]}}]}"#;
         let txn = parse(&Bytes::from(body)).expect("a transaction");
-        let answers = [
-            TxnOpAnswer::Placed(shard::Placed::default()),
-            TxnOpAnswer::Removed(shard::Removed::default()),
-            TxnOpAnswer::Ranged(shard::Ranged {
+        let responses = [
+            TxnOpResponse::Placed(shard::Placed::default()),
+            TxnOpResponse::Removed(shard::Removed::default()),
+            TxnOpResponse::Ranged(shard::Ranged {
                 items: items(),
                 ..shard::Ranged::default()
             }),
-            TxnOpAnswer::Changed(shard::Changed {
+            TxnOpResponse::Changed(shard::Changed {
                 record: items().remove(0).record,
                 previous: None,
             }),
         ];
-        let answers = answers.map(|it| shard::Answer { answer: Some(it) });
-        for (answers, forgotten) in [(Vec::from(answers), false), (Vec::new(), true)] {
+        let responses = responses.map(|it| shard::OpResponse { response: Some(it) });
+        for (responses, forgotten) in [(Vec::from(responses), false), (Vec::new(), true)] {
             let done = TxnDone {
                 path: vec![true, false],
-                answers,
+                responses,
                 forgotten,
                 ..TxnDone::default()
             };

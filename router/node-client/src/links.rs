@@ -58,12 +58,12 @@ impl Remote {
             _ => &self.main,
         };
         let is_cancellable = request.is_cancellable();
-        let QueuedCall { call, answer } = node.submit(request)?;
+        let QueuedCall { call, response } = node.submit(request)?;
         let from = match is_cancellable {
             true => From::RemoteScan(node.clone(), call),
             false => From::Remote(node.clone(), call),
         };
-        Ok(Pending { answer, from })
+        Ok(Pending { response, from })
     }
 }
 
@@ -206,7 +206,7 @@ impl Local {
                 self.groups.progress(self.progress.message());
             }
         }
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let reply_to: ReplyTo = Box::new(move |reply| {
             // The caller may have abandoned the request.
             let _ = sender.send(Ok(reply));
@@ -218,7 +218,7 @@ impl Local {
         }
         let addr = self.addr.clone();
         Pending {
-            answer,
+            response,
             from: From::Local { addr, _scan: scan },
         }
     }
@@ -227,7 +227,7 @@ impl Local {
 /// An in-flight request that resolves to its reply.
 #[must_use = "dropping this future abandons the request"]
 pub struct Pending {
-    answer: oneshot::Receiver<CallResult>,
+    response: oneshot::Receiver<CallResult>,
     from: From,
 }
 
@@ -244,7 +244,7 @@ enum From {
 impl Pending {
     fn remote(node: &Arc<RemoteNode>, noted: QueuedCall) -> Pending {
         Pending {
-            answer: noted.answer,
+            response: noted.response,
             from: From::Remote(node.clone(), noted.call),
         }
     }
@@ -254,9 +254,9 @@ impl Future for Pending {
     type Output = Result<Reply, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let answer = ready!(Pin::new(&mut self.answer).poll(cx));
+        let response = ready!(Pin::new(&mut self.response).poll(cx));
         let from = std::mem::replace(&mut self.from, From::Answered);
-        Poll::Ready(answer.unwrap_or_else(|_| {
+        Poll::Ready(response.unwrap_or_else(|_| {
             Err(match from {
                 From::Remote(node, _) | From::RemoteScan(node, _) => node.broken(),
                 From::Local { addr, .. } => CallError::Broken { addr },

@@ -131,11 +131,11 @@ impl Maps {
         });
         // The replica ends the poll by its own clock. After this margin the request counts as lost.
         let limit = poll + Duration::from_secs(2);
-        let answer = tokio::select! {
-            answer = placement.call_replica(addr, request_body, limit) => answer,
+        let response = tokio::select! {
+            response = placement.call_replica(addr, request_body, limit) => response,
             () = self.shared.wake.notified() => return false,
         };
-        match answer {
+        match response {
             Ok(PlacementResponseBody::Map(map)) => {
                 self.take(placement, addr, &map) || placement.leading().term > known.term
             }

@@ -135,7 +135,7 @@ fn may_use_reserve(request: &Request) -> bool {
 /// A queued request and the receiver of its reply.
 pub(crate) struct QueuedCall {
     pub(crate) call: u64,
-    pub(crate) answer: oneshot::Receiver<CallResult>,
+    pub(crate) response: oneshot::Receiver<CallResult>,
 }
 
 impl RemoteNode {
@@ -229,11 +229,11 @@ impl RemoteNode {
                 addr: self.addr.clone(),
             });
         }
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let call = state.calls.insert(sender, bytes);
         request.call = call;
         state.queue.push(UnsentRequest { request, queued_at });
-        Ok(QueuedCall { call, answer })
+        Ok(QueuedCall { call, response })
     }
 
     /// Abandons a call. A late reply is dropped.
@@ -437,7 +437,7 @@ impl RemoteNode {
         }
     }
 
-    fn answer(&self, body: Bytes) -> Result<(), prost::DecodeError> {
+    fn respond(&self, body: Bytes) -> Result<(), prost::DecodeError> {
         let replies = Replies::decode(body)?.replies;
         let mut state = self.lock();
         let callers = Vec::from_iter(replies.iter().map(|reply| state.calls.remove(reply.call)));
@@ -463,7 +463,7 @@ impl Handler for RemoteNode {
             tracing::warn!(addr = %self.addr, service = frame.service, "received an unexpected frame");
             return;
         }
-        if let Err(error) = self.answer(frame.body) {
+        if let Err(error) = self.respond(frame.body) {
             // Close the link, or the callers of these replies would wait forever.
             tracing::warn!(addr = %self.addr, %error, "failed to decode replies");
             link.close();

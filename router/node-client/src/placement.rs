@@ -92,7 +92,7 @@ enum AttemptLimit {
 
 /// The result of one attempt on one replica.
 enum PlacementAttempt {
-    Answer(Box<PlacementResponseBody>),
+    Response(Box<PlacementResponseBody>),
     Final(PlacementError),
     NotLeader {
         leader: Option<String>,
@@ -225,7 +225,7 @@ impl PlacementClient {
             result = self.send_once(named, request_body, limit).await;
         }
         match result {
-            PlacementAttempt::Answer(answer) => Ok(*answer),
+            PlacementAttempt::Response(response) => Ok(*response),
             PlacementAttempt::Final(error) => Err(error),
             PlacementAttempt::NotLeader { .. } => Err(PlacementError::Unavailable {
                 last: format!("{addr} has no replica of the group"),
@@ -332,9 +332,9 @@ impl PlacementClient {
                 while let Some(addr) = named.take().or_else(|| round.next().cloned()) {
                     let addr = &*search.pending_addr.insert(addr);
                     match self.send_once(addr, request_body.clone(), limit).await {
-                        PlacementAttempt::Answer(answer) => {
+                        PlacementAttempt::Response(response) => {
                             self.known().leader = search.pending_addr.take();
-                            return Ok(*answer);
+                            return Ok(*response);
                         }
                         PlacementAttempt::Final(error) => return Err(error),
                         PlacementAttempt::NotLeader { leader } => {
@@ -415,8 +415,8 @@ impl PlacementClient {
                     Box::pin(self.call_until_silent(&peer, request_body)).await
                 }
             };
-            let answer = match called {
-                Ok(answer) => answer,
+            let response = match called {
+                Ok(response) => response,
                 Err(error) => {
                     return match peer.refusal().await {
                         Some(reason) => {
@@ -426,20 +426,20 @@ impl PlacementClient {
                     };
                 }
             };
-            let answer = match Response::decode(answer) {
-                Ok(answer) => answer,
+            let response = match Response::decode(response) {
+                Ok(response) => response,
                 Err(error) => {
                     return PlacementAttempt::Retry(format!(
                         "failed to decode the response from {addr}: {error}"
                     ));
                 }
             };
-            if let Some(reported) = answer.leading {
+            if let Some(reported) = response.leading {
                 self.observe(reported);
             }
-            let error = match answer.body {
+            let error = match response.body {
                 Some(PlacementResponseBody::Error(error)) => error,
-                Some(answer) => return PlacementAttempt::Answer(Box::new(answer)),
+                Some(response) => return PlacementAttempt::Response(Box::new(response)),
                 None => return PlacementAttempt::Retry(format!("{addr} sent an empty response")),
             };
             match error.code() {

@@ -41,8 +41,8 @@ fn requests(frame: &Frame) -> Requests {
 }
 
 /// Builds replies whose revisions identify them.
-fn replies(answers: impl IntoIterator<Item = (u64, u64)>) -> Frame {
-    let replies = answers
+fn replies(responses: impl IntoIterator<Item = (u64, u64)>) -> Frame {
+    let replies = responses
         .into_iter()
         .map(|(call, revision)| Reply {
             call,
@@ -88,10 +88,10 @@ async fn queued_requests_share_a_frame_and_replies_reach_their_callers() {
     // Reply in reverse order, in two frames, with one unsolicited reply.
     let calls: Vec<u64> = frame.requests.iter().map(|r| r.call).collect();
     let numbered = calls.iter().enumerate().map(|(n, call)| (*call, n as u64));
-    let mut answers: Vec<_> = numbered.rev().collect();
-    answers.insert(3, (u64::MAX, 0));
-    let second = answers.split_off(5);
-    link.send_now(replies(answers)).unwrap();
+    let mut responses: Vec<_> = numbered.rev().collect();
+    responses.insert(3, (u64::MAX, 0));
+    let second = responses.split_off(5);
+    link.send_now(replies(responses)).unwrap();
     link.send_now(replies(second)).unwrap();
     for (n, pending) in pending.into_iter().enumerate() {
         assert_eq!(pending.await.unwrap().revision, n as u64);

@@ -27,7 +27,7 @@ fn soon() -> Instant {
     Instant::now() + Duration::from_secs(10)
 }
 
-fn answer(link: &Link, question: &Frame, body: PlacementResponseBody) {
+fn respond(link: &Link, question: &Frame, body: PlacementResponseBody) {
     let response = Response {
         body: Some(body),
         ..Response::default()
@@ -68,14 +68,14 @@ async fn client_follows_redirects_and_caches_the_leader() {
     let client = client(&[&first]);
     let pending = spawn_call(&client);
     let (link, question) = first.next().await;
-    answer(&link, &question, error(Code::NotLeader, &second.addr));
+    respond(&link, &question, error(Code::NotLeader, &second.addr));
     let (link, question) = second.next().await;
-    answer(&link, &question, last_granted(5));
+    respond(&link, &question, last_granted(5));
     assert_eq!(pending.await.unwrap(), Ok(last_granted(5)));
 
     let pending = spawn_call(&client);
     let (link, question) = second.next().await;
-    answer(&link, &question, last_granted(6));
+    respond(&link, &question, last_granted(6));
     assert_eq!(pending.await.unwrap(), Ok(last_granted(6)));
 }
 
@@ -87,9 +87,9 @@ async fn a_client_without_a_map_reconnects_to_an_address_that_redirects_to_itsel
         client.learn(has_map.then_some(server.addr.as_str()).into_iter());
         let pending = spawn_call(&client);
         let (first, question) = server.next().await;
-        answer(&first, &question, error(Code::NotLeader, &server.addr));
+        respond(&first, &question, error(Code::NotLeader, &server.addr));
         let (second, question) = server.next().await;
-        answer(&second, &question, last_granted(5));
+        respond(&second, &question, last_granted(5));
         assert_eq!(pending.await.unwrap(), Ok(last_granted(5)));
         assert_eq!(first.id() == second.id(), has_map);
     }
@@ -137,14 +137,14 @@ async fn client_rotates_through_replicas_when_no_leader_is_known() {
     gone.stop().await;
     let pending = spawn_call(&client);
     let (link, question) = first.next().await;
-    answer(&link, &question, error(Code::Unavailable, ""));
+    respond(&link, &question, error(Code::Unavailable, ""));
     let (link, question) = second.next().await;
-    answer(&link, &question, error(Code::NotLeader, ""));
+    respond(&link, &question, error(Code::NotLeader, ""));
     let (link, question) = first.next().await;
     // Two replicas that redirect to each other do not trap the client.
-    answer(&link, &question, error(Code::NotLeader, &second.addr));
+    respond(&link, &question, error(Code::NotLeader, &second.addr));
     let (link, question) = second.next().await;
-    answer(&link, &question, last_granted(8));
+    respond(&link, &question, last_granted(8));
     assert_eq!(pending.await.unwrap(), Ok(last_granted(8)));
 }
 
@@ -154,7 +154,7 @@ async fn rejections_are_final_and_deadlines_are_enforced() {
     let client = client(&[&server]);
     let pending = spawn_call(&client);
     let (link, question) = server.next().await;
-    answer(&link, &question, error(Code::Refused, ""));
+    respond(&link, &question, error(Code::Refused, ""));
     let refused = PlacementError::Refused("because".to_owned());
     assert_eq!(pending.await.unwrap(), Err(refused));
 
@@ -170,7 +170,7 @@ async fn requests_with_short_deadlines_abandon_an_unresponsive_leader() {
     let client = client(&[&first, &second]);
     let pending = spawn_call(&client);
     let (link, question) = first.next().await;
-    answer(&link, &question, last_granted(5));
+    respond(&link, &question, last_granted(5));
     assert_eq!(pending.await.unwrap(), Ok(last_granted(5)));
     // Shorter than the attempt timeout, so each request expires before its attempt fails.
     let little = Duration::from_millis(20);
@@ -186,7 +186,7 @@ async fn requests_with_short_deadlines_abandon_an_unresponsive_leader() {
         pending += 1;
     }
     let (link, question) = second.next().await;
-    answer(&link, &question, last_granted(6));
+    respond(&link, &question, last_granted(6));
 }
 
 fn map(epoch: u64) -> ClusterMap {
@@ -232,14 +232,14 @@ async fn map_epoch_never_decreases() {
 
     let (link, question) = first.next().await;
     assert_eq!(known_epoch(&question), 0);
-    answer(&link, &question, map_response(3));
+    respond(&link, &question, map_response(3));
     maps.reach(Epoch(3)).await;
     assert_eq!(maps.current().unwrap().epoch(), Epoch(3));
 
     // The follower stays on the replica that had a new map, and ignores an older map from it.
     let (link, question) = first.next().await;
     assert_eq!(known_epoch(&question), 3);
-    answer(&link, &question, map_response(2));
+    respond(&link, &question, map_response(2));
     let (_, question) = second.next().await;
     assert_eq!(known_epoch(&question), 3, "the stale map must be ignored");
     maps.publish(Arc::new(map(2)));
@@ -248,7 +248,7 @@ async fn map_epoch_never_decreases() {
     // The poll is pending on the second replica when a caller encounters epoch 5.
     maps.refresh(Epoch(5));
     let (link, question) = first.next().await;
-    answer(&link, &question, map_response(5));
+    respond(&link, &question, map_response(5));
     maps.reach(Epoch(5)).await;
 
     running.abort();
@@ -267,12 +267,12 @@ async fn maps_below_the_floor_are_ignored() {
     };
 
     let (link, request) = replica.next().await;
-    answer(&link, &request, PlacementResponseBody::Map(old));
+    respond(&link, &request, PlacementResponseBody::Map(old));
     let (link, request) = replica.next().await;
     assert!(maps.current().is_none());
     assert_eq!(known_epoch(&request), 0);
 
-    answer(&link, &request, map_response(4));
+    respond(&link, &request, map_response(4));
     maps.reach(Epoch(4)).await;
     running.abort();
 }
@@ -285,7 +285,7 @@ async fn map_epoch_does_not_decrease_across_a_restart() {
         let running = tokio::spawn(maps.clone().follow(client(&[&replica])));
         let (link, question) = replica.next().await;
         assert!(maps.current().is_none());
-        answer(&link, &question, map_response(received));
+        respond(&link, &question, map_response(received));
         maps.reach(Epoch(received)).await;
         assert_eq!(maps.epoch(), Epoch(expected));
         running.abort();
@@ -308,7 +308,7 @@ async fn assert_single_attempt(operation: Operation) {
     // The first response answers the probe.
     for response in [last_granted(1), error(Code::Unavailable, "")] {
         let (link, question) = server.next().await;
-        answer(&link, &question, response);
+        respond(&link, &question, response);
     }
     let last = format!("{}: because", server.addr);
     let expected = Err(PlacementError::Unavailable { last });
@@ -329,7 +329,7 @@ async fn a_request_for_a_plan_closes_its_own_link_when_the_caller_leaves() {
         let caller = client.clone();
         let pending = tokio::spawn(async move { caller.call(request, soon()).await });
         let (shared, probe) = server.next().await;
-        answer(&shared, &probe, last_granted(1));
+        respond(&shared, &probe, last_granted(1));
         let (own, _) = server.next().await;
         assert_ne!(own.id(), shared.id());
         pending.abort();
@@ -346,18 +346,18 @@ async fn a_forecast_is_resent_only_after_its_replica_has_missed_a_heartbeat() {
     let request = PlacementRequestBody::Operate(Operate { operation });
     let pending = tokio::spawn(async move { client.call(request, soon()).await });
     let (link, probe) = other.next().await;
-    answer(&link, &probe, error(Code::NotLeader, &leader.addr));
+    respond(&link, &probe, error(Code::NotLeader, &leader.addr));
     let (shared, probe) = leader.next().await;
-    answer(&shared, &probe, last_granted(1));
+    respond(&shared, &probe, last_granted(1));
     let (own, forecast) = leader.next().await;
     let (_, heartbeat) = leader.next().await;
-    answer(&shared, &heartbeat, last_granted(1));
+    respond(&shared, &heartbeat, last_granted(1));
     let (_, missed) = leader.next().await;
     assert_eq!(missed.body, probe.body);
     let (link, resent) = other.next().await;
     assert_eq!(resent.body, forecast.body);
     let response = PlacementResponseBody::OperationResult(Box::default());
-    answer(&link, &resent, response.clone());
+    respond(&link, &resent, response.clone());
     assert_eq!(pending.await.unwrap(), Ok(response));
     tokio::time::timeout_at(soon(), own.gone()).await.unwrap();
 }

@@ -1,7 +1,7 @@
 //! The choice between a linearizable read and one that needs no quorum.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::Span;
 use caucus_api::txn::below;
 use caucus_ring::Revision;
@@ -22,26 +22,26 @@ impl Freshness {
     /// Returns the revision at which to read the keys under a prefix, and whether nearby replicas serve that revision.
     pub(crate) async fn revision(
         self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         prefix: &Bytes,
         deadline: Instant,
     ) -> Result<(Revision, bool), Error> {
-        self.revision_of(frontend, &[below(prefix)], deadline).await
+        self.revision_of(accessor, &[below(prefix)], deadline).await
     }
 
     /// Like [`revision`](Self::revision), for one snapshot of several spans.
     pub(crate) async fn revision_of(
         self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         spans: &[Span],
         deadline: Instant,
     ) -> Result<(Revision, bool), Error> {
         if self == Freshness::Serializable {
-            let (revision, near) = frontend.near_revision(spans, deadline).await?;
+            let (revision, prefers_local) = accessor.near_revision(spans, deadline).await?;
             if revision.0 > 0 {
-                return Ok((revision, near));
+                return Ok((revision, prefers_local));
             }
         }
-        Ok((frontend.granted(deadline).await?, false))
+        Ok((accessor.granted(deadline).await?, false))
     }
 }

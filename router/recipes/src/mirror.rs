@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_access::{Frontend, Watches};
+use caucus_access::{Accessor, Watches};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{Item, Record};
@@ -20,12 +20,12 @@ pub(crate) fn prefix_range(prefix: &Bytes) -> (Bytes, Bytes) {
 
 /// Opens a single watch on the changes to a key range after a revision.
 pub(crate) async fn watch_after(
-    frontend: &Frontend,
+    accessor: &Accessor,
     range: (Bytes, Bytes),
     after: Revision,
     deadline: Instant,
 ) -> Result<Watches, Error> {
-    let mut watches = frontend.watches();
+    let mut watches = accessor.watches();
     watches.open(0, &spec_after(range, after), deadline).await?;
     Ok(watches)
 }
@@ -41,21 +41,21 @@ fn spec_after((start, end): (Bytes, Bytes), after: Revision) -> WatchSpec {
 
 /// Visits all keys under `prefix` at the latest granted revision, and returns that revision.
 pub(crate) async fn scan_prefix(
-    frontend: &Frontend,
+    accessor: &Accessor,
     prefix: &Bytes,
     deadline: Instant,
     visit: impl FnMut(Item),
 ) -> Result<Revision, Error> {
-    let revision = frontend.granted(deadline).await?;
-    scan_prefix_at(frontend, prefix, (revision, false), deadline, visit).await
+    let revision = accessor.granted(deadline).await?;
+    scan_prefix_at(accessor, prefix, (revision, false), deadline, visit).await
 }
 
 /// Like [`scan_prefix`], at a revision that this node has chosen, or at a later one if the first page is compacted.
-/// `near` directs the scan to the nearby replicas.
+/// `prefers_local` directs the scan to the nearby replicas.
 pub(crate) async fn scan_prefix_at(
-    frontend: &Frontend,
+    accessor: &Accessor,
     prefix: &Bytes,
-    (revision, near): (Revision, bool),
+    (revision, prefers_local): (Revision, bool),
     deadline: Instant,
     mut visit: impl FnMut(Item),
 ) -> Result<Revision, Error> {
@@ -65,17 +65,17 @@ pub(crate) async fn scan_prefix_at(
         end,
         limit: PAGE_KEYS_MAX,
         revision: Some(revision),
-        pin: Some(frontend.pin(revision)),
-        near,
+        pin: Some(accessor.pin(revision)),
+        prefers_local,
         ..Listing::default()
     };
-    let first = frontend.list_first(&mut listing, deadline).await?;
+    let first = accessor.list_first(&mut listing, deadline).await?;
     first.items.into_iter().for_each(&mut visit);
     let Some(next) = first.next else {
         return Ok(first.revision);
     };
     listing.start = next;
-    frontend.scan(listing, deadline, visit).await
+    accessor.scan(listing, deadline, visit).await
 }
 
 /// The changes to a key range, in order, without gaps and grouped by revision.
@@ -90,17 +90,17 @@ pub(crate) struct RangeChanges {
 impl RangeChanges {
     /// Starts after a revision. The stream fails at a change that a follower could not copy.
     pub(crate) async fn open(
-        frontend: &Frontend,
+        accessor: &Accessor,
         range: (Bytes, Bytes),
         after: Revision,
         deadline: Instant,
     ) -> Result<RangeChanges, Error> {
-        RangeChanges::of_spec(frontend, &spec_after(range, after), after, deadline).await
+        RangeChanges::of_spec(accessor, &spec_after(range, after), after, deadline).await
     }
 
     /// Like [`open`](Self::open), for a single key.
     pub(crate) async fn of_key(
-        frontend: &Frontend,
+        accessor: &Accessor,
         key: &Bytes,
         after: Revision,
         deadline: Instant,
@@ -109,16 +109,16 @@ impl RangeChanges {
             end: None,
             ..spec_after((key.clone(), Bytes::new()), after)
         };
-        RangeChanges::of_spec(frontend, &spec, after, deadline).await
+        RangeChanges::of_spec(accessor, &spec, after, deadline).await
     }
 
     async fn of_spec(
-        frontend: &Frontend,
+        accessor: &Accessor,
         spec: &WatchSpec,
         after: Revision,
         deadline: Instant,
     ) -> Result<RangeChanges, Error> {
-        let mut watches = frontend.watches();
+        let mut watches = accessor.watches();
         watches.end_at_gaps();
         watches.open(0, spec, deadline).await?;
         Ok(RangeChanges {
@@ -130,14 +130,14 @@ impl RangeChanges {
 
     /// Visits all keys under `prefix`. Returns the revision of that snapshot, and the changes after it.
     pub(crate) async fn after_scan(
-        frontend: &Frontend,
+        accessor: &Accessor,
         prefix: &Bytes,
         deadline: Instant,
         visit: impl FnMut(Item),
     ) -> Result<(Revision, RangeChanges), Error> {
-        let revision = scan_prefix(frontend, prefix, deadline, visit).await?;
+        let revision = scan_prefix(accessor, prefix, deadline, visit).await?;
         let changes =
-            RangeChanges::open(frontend, prefix_range(prefix), revision, deadline).await?;
+            RangeChanges::open(accessor, prefix_range(prefix), revision, deadline).await?;
         Ok((revision, changes))
     }
 
@@ -213,14 +213,14 @@ pub(crate) struct Mirror {
 impl Mirror {
     /// Loads all keys under `prefix` at the latest granted revision.
     pub(crate) async fn open(
-        frontend: &Frontend,
+        accessor: &Accessor,
         prefix: &Bytes,
         deadline: Instant,
     ) -> Result<Mirror, Error> {
         let mut keys = BTreeMap::new();
         let insert = |item: Item| keys.extend(mirrored(item));
         let (revision, changes) =
-            RangeChanges::after_scan(frontend, prefix, deadline, insert).await?;
+            RangeChanges::after_scan(accessor, prefix, deadline, insert).await?;
         Ok(Mirror {
             changes,
             keys,

@@ -1,7 +1,7 @@
 //! Lists the names of the objects of one kind.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::range::prefix_end;
 use caucus_ring::Revision;
 use caucus_router::Listing;
@@ -27,7 +27,7 @@ pub struct NamePage {
 
 /// Returns up to `limit` names of objects that have keys, starting after the name `after`. Deleted topics are omitted.
 pub async fn list(
-    frontend: &Frontend,
+    accessor: &Accessor,
     kind: &str,
     after: Option<&str>,
     limit: usize,
@@ -40,7 +40,7 @@ pub async fn list(
         None => all.clone(),
     };
     let deleted = match kind {
-        "topic" => topics::deleted(frontend, deadline).await?,
+        "topic" => topics::deleted(accessor, deadline).await?,
         _ => Vec::new(),
     };
     let mut listing = Listing {
@@ -53,9 +53,9 @@ pub async fn list(
         ..Listing::default()
     };
     if freshness == Freshness::Serializable {
-        let (revision, near) = freshness.revision(frontend, &all, deadline).await?;
-        listing.read_at(frontend.pin(revision));
-        listing.near = near;
+        let (revision, prefers_local) = freshness.revision(accessor, &all, deadline).await?;
+        listing.read_at(accessor.pin(revision));
+        listing.prefers_local = prefers_local;
     }
     let name_of = |key: &[u8]| {
         let segment = key.strip_prefix(&all[..])?.strip_suffix(b"/")?;
@@ -65,7 +65,7 @@ pub async fn list(
     let (mut names, mut revision) = (Vec::new(), Revision(u64::MAX));
     // Other keys must not fill the page, because the client needs a name to continue.
     loop {
-        let page = frontend.list(&listing, Revision(0), deadline).await?;
+        let page = accessor.list(&listing, Revision(0), deadline).await?;
         revision = revision.min(page.revision);
         names.extend(page.items.iter().filter_map(|item| name_of(&item.key)));
         match page.next {

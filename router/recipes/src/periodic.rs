@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_metrics::BackgroundTask;
 use caucus_ring::NodeId;
 use caucus_sync::Backoff;
@@ -13,7 +13,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Runs `repair` at once, and then at intervals unless the placement leader does. A failed run is retried sooner.
 pub(crate) async fn repair_periodically<E: Display, F: Future<Output = Result<(), E>>>(
-    system: &Frontend,
+    system: &Accessor,
     task: BackgroundTask,
     interval: Duration,
     repair: impl Fn() -> F,
@@ -35,7 +35,7 @@ pub(crate) async fn repair_periodically<E: Display, F: Future<Output = Result<()
 }
 
 /// Whether another node leads the placement group and runs the repairs.
-fn is_left_to_leader(system: &Frontend) -> bool {
+fn is_left_to_leader(system: &Accessor) -> bool {
     let leader = NodeId(system.placement_facts().leader as u32);
     let Some(map) = system.map() else {
         return false;

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{Frontend, RequestSeal};
+use caucus_access::{Accessor, RequestSeal};
 use caucus_api::TxnOp;
 use caucus_api::range::RESPONSES;
 use caucus_api::shard::{Put, Remove, Span};
@@ -59,7 +59,7 @@ pub struct ReplayRecord {
 pub struct ResponseSlot {
     /// The record that the lookup found.
     pub found: Option<ReplayRecord>,
-    system: Frontend,
+    system: Accessor,
     seal: RequestSeal,
     hours: [u64; 3],
     /// The record's revision in each of the hours, or 0.
@@ -72,24 +72,24 @@ pub struct ResponseSlot {
 impl ResponseSlot {
     /// Fails early and without an effect if the group of a request's record is known to be unavailable.
     pub async fn check_group(
-        frontend: &Frontend,
+        accessor: &Accessor,
         seal: &RequestSeal,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let key = key_of(&seal.id[..1], current_hour(frontend), &seal.id);
-        frontend.check_record_group(&key, deadline).await
+        let key = key_of(&seal.id[..1], current_hour(accessor), &seal.id);
+        accessor.check_record_group(&key, deadline).await
     }
 
     /// Reads the record of a request as the system principal.
     pub async fn look_up(
-        frontend: &Frontend,
+        accessor: &Accessor,
         seal: RequestSeal,
         deadline: Instant,
     ) -> Result<ResponseSlot, Error> {
-        let hour = current_hour(frontend);
+        let hour = current_hour(accessor);
         let mut slot = ResponseSlot {
             found: None,
-            system: frontend.as_system().exempt_from_quotas(),
+            system: accessor.as_system().exempt_from_quotas(),
             seal,
             hours: [hour - 1, hour, hour + 1],
             revisions: [0; 3],
@@ -186,19 +186,19 @@ fn key_of(digit: &str, hour: u64, last: &str) -> Bytes {
 }
 
 /// Hours count from 1, so that a previous hour always exists.
-fn current_hour(frontend: &Frontend) -> u64 {
-    (frontend.options().unix_ms)() / HOUR_MS + 1
+fn current_hour(accessor: &Accessor) -> u64 {
+    (accessor.options().unix_ms)() / HOUR_MS + 1
 }
 
 /// Removes the expired records at intervals.
-pub async fn sweep_periodically(frontend: Frontend) {
+pub async fn sweep_periodically(accessor: Accessor) {
     sleep(FIRST_SWEEP_DELAY).await;
-    let system = frontend.as_system().exempt_from_quotas();
+    let system = accessor.as_system().exempt_from_quotas();
     let task = BackgroundTask::RecordedResponses;
     repair_periodically(&system, task, SWEEP_INTERVAL, || sweep(&system)).await;
 }
 
-async fn sweep(system: &Frontend) -> Result<(), Error> {
+async fn sweep(system: &Accessor) -> Result<(), Error> {
     let mut swept = Ok(());
     for digit in 0..16_u8 {
         let digit = format!("{digit:x}");
@@ -208,7 +208,7 @@ async fn sweep(system: &Frontend) -> Result<(), Error> {
 }
 
 /// Writes nothing if the directory has no expired record.
-async fn sweep_directory(system: &Frontend, digit: &str) -> Result<(), Error> {
+async fn sweep_directory(system: &Accessor, digit: &str) -> Result<(), Error> {
     let mut listing = Listing {
         start: key_of(digit, 0, ""),
         end: key_of(digit, current_hour(system) - 1, ""),

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::endpoints::{Ask, BadEndpoint, Endpoints, Error, Problem, none_if};
+use crate::endpoints::{ApiRequest, BadEndpoint, Endpoints, Error, Problem, none_if};
 use crate::lease::requested_ttl;
 use crate::{Campaign, Lease, LockRequest, SharedConsumer, Watch, clock, key_path};
 
@@ -80,7 +80,7 @@ impl Client {
 
     /// Returns a key's record in the API's JSON form, or `None` if the key does not exist.
     pub async fn get(&self, key: &str) -> Result<Option<Value>, Error> {
-        let request = Ask::new(Method::GET, key_path(key)).for_key(key);
+        let request = ApiRequest::new(Method::GET, key_path(key)).for_key(key);
         let Some(body) = none_if("key_not_found", self.endpoints.send(&request).await)? else {
             return Ok(None);
         };
@@ -96,7 +96,7 @@ impl Client {
         } else {
             "?raw=true"
         };
-        let request = Ask::new(Method::GET, path).for_key(key);
+        let request = ApiRequest::new(Method::GET, path).for_key(key);
         none_if("key_not_found", self.endpoints.send(&request).await)
     }
 
@@ -114,7 +114,7 @@ impl Client {
         content_type: &str,
         value: impl Into<Bytes>,
     ) -> Result<u64, Error> {
-        let request = Ask::new(Method::PUT, key_path(key)).for_key(key);
+        let request = ApiRequest::new(Method::PUT, key_path(key)).for_key(key);
         let request = request.body(within_limit(value.into())?);
         let request = request.header(CONTENT_TYPE, content_type).map_err(|bad| {
             Error::Refused(Problem {
@@ -123,21 +123,24 @@ impl Client {
                 retryable: false,
             })
         });
-        let done: WasPut = self.endpoints.send_for(&self.named(request?)).await?;
+        let done: WasPut = self
+            .endpoints
+            .send_for(&self.with_new_key(request?))
+            .await?;
         Ok(done.revision)
     }
 
     /// Deletes a key and returns whether it existed.
     pub async fn delete(&self, key: &str) -> Result<bool, Error> {
-        let request = Ask::new(Method::DELETE, key_path(key)).for_key(key);
-        let done: WasDeleted = self.endpoints.send_for(&self.named(request)).await?;
+        let request = ApiRequest::new(Method::DELETE, key_path(key)).for_key(key);
+        let done: WasDeleted = self.endpoints.send_for(&self.with_new_key(request)).await?;
         Ok(done.deleted > 0)
     }
 
     /// Executes a transaction in the format of `/v1/txn`. If the response has `results_forgotten`, the transaction
     /// committed and `succeeded` is valid, but its results are empty objects.
     pub async fn txn(&self, txn: &Value) -> Result<Value, Error> {
-        let request = Ask::new(Method::POST, "/v1/txn".to_owned());
+        let request = ApiRequest::new(Method::POST, "/v1/txn".to_owned());
         let body = within_limit(txn.to_string().into())?;
         self.once(request.body(body)).await
     }
@@ -149,8 +152,8 @@ impl Client {
             ttl: requested_ttl(ttl.as_secs().max(1)),
             lease: None,
         };
-        let request = Ask::post("/v1/leases".to_owned(), &body);
-        let request = self.named(request.with_replaceable_key());
+        let request = ApiRequest::post("/v1/leases".to_owned(), &body);
+        let request = self.with_new_key(request.with_replaceable_key());
         let granted = self.endpoints.send_for(&request).await?;
         Lease::begin(self.clone(), &granted, sent).await
     }
@@ -180,29 +183,33 @@ impl Client {
     }
 
     /// Sends a request with a new idempotency key, so that one cluster executes it once even if it is retried.
-    pub async fn once(&self, request: Ask) -> Result<Value, Error> {
-        self.endpoints.send_for_json(&self.named(request)).await
+    pub async fn once(&self, request: ApiRequest) -> Result<Value, Error> {
+        self.endpoints
+            .send_for_json(&self.with_new_key(request))
+            .await
     }
 
     /// Like `once`, but returns the response as raw JSON text.
-    pub async fn once_for_text(&self, request: Ask) -> Result<Box<RawValue>, Error> {
-        self.endpoints.send_for_text(&self.named(request)).await
+    pub async fn once_for_text(&self, request: ApiRequest) -> Result<Box<RawValue>, Error> {
+        self.endpoints
+            .send_for_text(&self.with_new_key(request))
+            .await
     }
 
     /// Adds a new idempotency key if the cluster fully supports such keys. Otherwise, the request is sent only once.
-    pub async fn with_key_if_supported(&self, request: Ask) -> Ask {
-        let probe = Ask::new(Method::GET, "/healthz".to_owned()).fail_fast();
+    pub async fn with_key_if_supported(&self, request: ApiRequest) -> ApiRequest {
+        let probe = ApiRequest::new(Method::GET, "/healthz".to_owned()).fail_fast();
         let is_supported = self.endpoints.download(&probe).await.is_ok_and(|health| {
             let support = health.headers().get("caucus-idempotency");
             support.is_some_and(|it| it == "full")
         });
         match is_supported {
-            true => self.named(request),
+            true => self.with_new_key(request),
             false => request,
         }
     }
 
-    fn named(&self, request: Ask) -> Ask {
+    fn with_new_key(&self, request: ApiRequest) -> ApiRequest {
         let number = self.names.next.fetch_add(1, Ordering::Relaxed);
         let prefix = match request.has_key_fallback {
             true => "caucus-optional-",
@@ -217,7 +224,7 @@ impl Client {
     pub(crate) async fn turn<T: DeserializeOwned>(
         &self,
         wait: Duration,
-        make_request: impl Fn(Duration) -> Ask,
+        make_request: impl Fn(Duration) -> ApiRequest,
     ) -> Result<T, Error> {
         let started = tokio::time::Instant::now();
         let mut immediate_requests = 0;
@@ -230,7 +237,7 @@ impl Client {
             let limit = left().saturating_add(self.endpoints.timeout());
             let request = || {
                 let part = left().min(WAIT_MAX);
-                self.named(make_request(part).wait(part).retry_for(limit))
+                self.with_new_key(make_request(part).wait(part).retry_for(limit))
             };
             // A request that is sent again after a broken connection still names its original wait.
             let overdue = match may_wait {
@@ -248,7 +255,7 @@ impl Client {
                 Err(error) if reenters(&error) => {
                     tokio::time::sleep(Backoff::jitter(PLACE_PAUSE)).await
                 }
-                answer => return self.endpoints.read(&answer?),
+                response => return self.endpoints.read(&response?),
             }
         }
     }

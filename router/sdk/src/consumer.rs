@@ -6,7 +6,7 @@ use caucus_http_types::topics::{ConsumerAck, ConsumerFetch, FetchedMessages, Mes
 use hyper::header::HeaderName;
 use serde_json::Value;
 
-use crate::{Ask, Client, Error, encoded};
+use crate::{ApiRequest, Client, Error, encoded};
 
 /// One member of an existing shared consumer.
 #[derive(Debug, Clone)]
@@ -51,7 +51,7 @@ impl SharedConsumer {
             visible: Some(visible.as_secs_f64()),
             wait: 0.0,
         };
-        let request = Ask::post(format!("{}/fetch", self.path), &body).repeatable();
+        let request = ApiRequest::post(format!("{}/fetch", self.path), &body).repeatable();
         let endpoints = self.client.endpoints();
         let response = endpoints.send(&request).await?;
         let page: FetchedMessages = endpoints.read(&response)?;
@@ -73,7 +73,7 @@ impl SharedConsumer {
             ..ConsumerAck::default()
         };
         let header = HeaderName::from_static("caucus-generation");
-        let request = Ask::post(format!("{}/ack", self.path), &body).repeatable();
+        let request = ApiRequest::post(format!("{}/ack", self.path), &body).repeatable();
         let request = request.own_header(header, &delivery.generation.to_string());
         self.client.endpoints().send(&request).await.map(drop)
     }

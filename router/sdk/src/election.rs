@@ -8,9 +8,9 @@ use hyper::Method;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::endpoints::{Ask, Error, Problem, none_if};
-use crate::hold::{Acquisition, GuardOptions, HoldGuard};
+use crate::endpoints::{ApiRequest, Error, Problem, none_if};
 use crate::lease::requested_ttl;
+use crate::ownership::{Acquisition, GuardOptions, OwnershipGuard};
 use crate::{Client, Lease, encoded};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
@@ -86,7 +86,7 @@ impl Campaign {
                 value: Some(&value),
                 lease: None,
             };
-            Ask::post(format!("{}/campaign", self.path), &body)
+            ApiRequest::post(format!("{}/campaign", self.path), &body)
         };
         let accept = |Elected { holder, ttl }| {
             let body = Candidacy {
@@ -94,7 +94,7 @@ impl Campaign {
                 token: holder.token,
                 value: None,
             };
-            let release = Ask::post(format!("{}/resign", self.path), &body);
+            let release = ApiRequest::post(format!("{}/resign", self.path), &body);
             Acquisition {
                 holder,
                 ttl_s: ttl,
@@ -102,14 +102,14 @@ impl Campaign {
             }
         };
         let hold =
-            HoldGuard::take(self.client, self.guard, self.wait, make_request, accept).await?;
+            OwnershipGuard::take(self.client, self.guard, self.wait, make_request, accept).await?;
         let path = self.path;
         Ok(Leadership { hold, path })
     }
 
     /// Returns the current leader in the API's JSON form, or `None` if there is none.
     pub async fn leader(&self) -> Result<Option<Value>, Error> {
-        let request = Ask::new(Method::GET, format!("{}/leader", self.path));
+        let request = ApiRequest::new(Method::GET, format!("{}/leader", self.path));
         let leader = self.client.endpoints().send_for_json(&request).await;
         none_if("no_leader", leader)
     }
@@ -119,7 +119,7 @@ impl Campaign {
 /// drop, the leadership ends when its lease expires.
 #[derive(Debug)]
 pub struct Leadership {
-    hold: HoldGuard,
+    hold: OwnershipGuard,
     path: String,
 }
 
@@ -157,7 +157,7 @@ impl Leadership {
             token: self.token(),
             value: Some(value),
         };
-        let request = Ask::post(format!("{}/proclaim", self.path), &body);
+        let request = ApiRequest::post(format!("{}/proclaim", self.path), &body);
         self.hold.client.once(request).await.map(drop)
     }
 

@@ -32,7 +32,7 @@ use tokio::time::timeout;
 
 pub(crate) use self::error::none_if;
 pub use self::error::{Error, Problem};
-pub use self::request::{Ask, BadHeader};
+pub use self::request::{ApiRequest, BadHeader};
 pub use self::retry::BatchRetries;
 pub(crate) use self::retry::{EndpointFailure, ROUND_BACKOFF, RetryState};
 use crate::address::{Address, UrlCredentials};
@@ -235,7 +235,7 @@ impl Endpoints {
         Endpoints { warn, ..self }
     }
 
-    /// Sets the function that receives the transient errors of streams, and those that are [specific](Ask::node_specific)
+    /// Sets the function that receives the transient errors of streams, and those that are [specific](ApiRequest::node_specific)
     /// to a node.
     #[must_use]
     pub fn on_failover(self, report_failover: fn(&Error)) -> Endpoints {
@@ -262,7 +262,7 @@ impl Endpoints {
 
     /// Whether an endpoint reports that it is ready.
     pub async fn is_ready(&self, index: usize) -> bool {
-        let request = Ask::new(Method::GET, "/readyz".to_owned());
+        let request = ApiRequest::new(Method::GET, "/readyz".to_owned());
         self.attempt(index, &request).await.is_ok()
     }
 
@@ -304,7 +304,7 @@ impl Endpoints {
         futures::future::join_all(negotiated).await
     }
 
-    fn no_answer(&self, index: usize, reason: String, unsent: bool) -> Error {
+    fn no_response(&self, index: usize, reason: String, unsent: bool) -> Error {
         Error::NoAnswer {
             endpoint: self.bases[index].clone(),
             reason,
@@ -313,7 +313,7 @@ impl Endpoints {
     }
 
     /// Sends a request to one endpoint, without retries.
-    pub async fn attempt(&self, index: usize, request: &Ask) -> Result<Bytes, Error> {
+    pub async fn attempt(&self, index: usize, request: &ApiRequest) -> Result<Bytes, Error> {
         let exchange = self.exchange(index, request, self.timeout.saturating_add(request.wait));
         Ok(self.in_time(index, request, exchange).await?)
     }
@@ -321,7 +321,7 @@ impl Endpoints {
     async fn exchange(
         &self,
         index: usize,
-        request: &Ask,
+        request: &ApiRequest,
         limit: Duration,
     ) -> Result<Bytes, EndpointFailure> {
         let (head, body) = self.begin(index, request, Some(limit)).await?.into_parts();
@@ -335,25 +335,25 @@ impl Endpoints {
     }
 
     /// Sends a request to the endpoint in use, without retries, and returns the streaming response body.
-    pub async fn stream(&self, request: &Ask) -> Result<Incoming, Error> {
+    pub async fn stream(&self, request: &ApiRequest) -> Result<Incoming, Error> {
         Ok(self.open(request).await?.into_body())
     }
 
     /// Like `stream`, but also returns the status and headers.
-    pub async fn open(&self, request: &Ask) -> Result<Response<Incoming>, Error> {
+    pub async fn open(&self, request: &ApiRequest) -> Result<Response<Incoming>, Error> {
         Ok(self.open_at(self.in_use(), request).await?)
     }
 
     pub(crate) async fn open_at(
         &self,
         index: usize,
-        request: &Ask,
+        request: &ApiRequest,
     ) -> Result<Response<Incoming>, EndpointFailure> {
         tokio::select! {
             biased;
             outcome = self.in_time(index, request, self.begin(index, request, None)) => outcome,
             reason = self.liveness.failure(index), if request.is_repeatable() => {
-                Err(self.no_answer(index, reason.to_owned(), false).into())
+                Err(self.no_response(index, reason.to_owned(), false).into())
             }
         }
     }
@@ -361,7 +361,7 @@ impl Endpoints {
     async fn in_time<T>(
         &self,
         index: usize,
-        request: &Ask,
+        request: &ApiRequest,
         exchange: impl Future<Output = Result<T, EndpointFailure>>,
     ) -> Result<T, EndpointFailure> {
         let limit = self.timeout.saturating_add(request.wait);
@@ -369,7 +369,7 @@ impl Endpoints {
             Ok(outcome) => outcome,
             Err(_) => {
                 let reason = format!("no response within {limit:?}");
-                Err(self.no_answer(index, reason, false).into())
+                Err(self.no_response(index, reason, false).into())
             }
         }
     }
@@ -378,7 +378,7 @@ impl Endpoints {
     fn http_request(
         &self,
         base: &str,
-        http_request: &Ask,
+        http_request: &ApiRequest,
         limit: Option<Duration>,
     ) -> Result<Request<Full<Bytes>>, InvalidUri> {
         let mut request = Request::new(Full::new(http_request.body.clone()));
@@ -399,7 +399,7 @@ impl Endpoints {
     fn checked_request(
         &self,
         index: usize,
-        http_request: &Ask,
+        http_request: &ApiRequest,
         limit: Option<Duration>,
     ) -> Result<Request<Full<Bytes>>, EndpointFailure> {
         let request = self.http_request(&self.bases[index], http_request, limit);
@@ -408,7 +408,7 @@ impl Endpoints {
                 true => URL_TOO_LONG.to_owned(),
                 false => error.to_string(),
             };
-            EndpointFailure::permanent(self.no_answer(index, reason, true))
+            EndpointFailure::permanent(self.no_response(index, reason, true))
         })
     }
 
@@ -420,7 +420,7 @@ impl Endpoints {
     }
 
     /// Passes on the hint and the warnings of a response.
-    fn observe_head(&self, index: usize, request: &Ask, headers: &HeaderMap) {
+    fn observe_head(&self, index: usize, request: &ApiRequest, headers: &HeaderMap) {
         self.learn_hint(index, request, headers);
         let warnings = headers.get_all("caucus-warning").iter();
         warnings.flat_map(HeaderValue::to_str).for_each(self.warn);
@@ -430,22 +430,22 @@ impl Endpoints {
     fn begin<'a>(
         &'a self,
         index: usize,
-        http_request: &'a Ask,
+        http_request: &'a ApiRequest,
         limit: Option<Duration>,
     ) -> BoxFuture<'a, Result<Response<Incoming>, EndpointFailure>> {
         Box::pin(async move {
             let request = self.checked_request(index, http_request, limit)?;
             let client = self.http_client(http_request.avoids_pool);
-            let answer = client.request(request).await.map_err(|error| {
+            let response = client.request(request).await.map_err(|error| {
                 let unsent = error.is_connect();
-                self.no_answer(index, root_cause(&error), unsent)
+                self.no_response(index, root_cause(&error), unsent)
             })?;
             self.liveness.record(index);
-            self.observe_head(index, http_request, answer.headers());
-            if answer.status().is_success() {
-                return Ok(answer);
+            self.observe_head(index, http_request, response.headers());
+            if response.status().is_success() {
+                return Ok(response);
             }
-            let (head, body) = answer.into_parts();
+            let (head, body) = response.into_parts();
             let body = self.whole(index, body).await?;
             Err(EndpointFailure::of_response(&head, &body))
         })
@@ -455,24 +455,24 @@ impl Endpoints {
         let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
         let body = body.map_err(|error| match error.is::<LengthLimitError>() {
             true => Error::response_too_large(),
-            false => self.no_answer(index, error.to_string(), false),
+            false => self.no_response(index, error.to_string(), false),
         })?;
         Ok(body.to_bytes())
     }
 
     /// Sends a request and parses the JSON response. An empty body is null. [`Value`] stores decimal numbers as floats;
     /// [`send_for_text`](Self::send_for_text) preserves them.
-    pub async fn send_for_json(&self, request: &Ask) -> Result<Value, Error> {
+    pub async fn send_for_json(&self, request: &ApiRequest) -> Result<Value, Error> {
         self.read(&self.send(request).await?)
     }
 
     /// Sends a request and returns the response as raw JSON text. An empty body is null.
-    pub async fn send_for_text(&self, request: &Ask) -> Result<Box<RawValue>, Error> {
+    pub async fn send_for_text(&self, request: &ApiRequest) -> Result<Box<RawValue>, Error> {
         self.read(&self.send(request).await?)
     }
 
     /// Like [`Endpoints::send`], but parses the response as a `T`.
-    pub async fn send_for<T: DeserializeOwned>(&self, request: &Ask) -> Result<T, Error> {
+    pub async fn send_for<T: DeserializeOwned>(&self, request: &ApiRequest) -> Result<T, Error> {
         self.read(&self.send(request).await?)
     }
 
@@ -487,14 +487,14 @@ impl Endpoints {
             true => format!("the response has an unexpected format: {error}"),
             false => format!("the response is not valid JSON: {error}"),
         };
-        self.no_answer(self.in_use(), reason, false)
+        self.no_response(self.in_use(), reason, false)
     }
 
     /// Returns a field that a response must have. A response without it, such as that of another server, is an error.
     pub fn field<T: DeserializeOwned>(&self, response: &Value, name: &str) -> Result<T, Error> {
         T::deserialize(&response[name]).map_err(|_| {
             let reason = format!("the response has no valid field `{name}`");
-            self.no_answer(self.in_use(), reason, false)
+            self.no_response(self.in_use(), reason, false)
         })
     }
 }
@@ -529,7 +529,7 @@ mod tests {
     #[tokio::test]
     async fn a_key_beyond_the_url_limit_names_the_key_limit() {
         let endpoints = Endpoints::new(&["a:1".to_owned()], Duration::from_secs(1)).unwrap();
-        let request = Ask::new(Method::GET, format!("/v1/kv/{}", "k".repeat(100_000)));
+        let request = ApiRequest::new(Method::GET, format!("/v1/kv/{}", "k".repeat(100_000)));
         let error = endpoints.attempt(0, &request).await.unwrap_err();
         assert!(error.to_string().ends_with(URL_TOO_LONG), "{error}");
     }

@@ -10,7 +10,7 @@ use tokio::task::AbortHandle;
 
 use crate::Client;
 use crate::clock::{now, sleep_until};
-use crate::endpoints::{Ask, Error, none_if};
+use crate::endpoints::{ApiRequest, Error, none_if};
 
 /// A lease that is kept alive until this value is dropped. After a drop, the lease expires at the end of its TTL;
 /// [`revoke`](Self::revoke) ends it immediately.
@@ -131,7 +131,8 @@ impl Lease {
 
     /// Revokes the lease and deletes all keys attached to it.
     pub async fn revoke(self) -> Result<(), Error> {
-        let request = Ask::new(Method::DELETE, format!("/v1/leases/{}", self.id)).repeatable();
+        let request =
+            ApiRequest::new(Method::DELETE, format!("/v1/leases/{}", self.id)).repeatable();
         let revoked = self.client.endpoints().send(&request).await;
         none_if("lease_not_found", revoked).map(drop)
     }

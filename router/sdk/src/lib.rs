@@ -49,12 +49,12 @@ mod dial;
 mod election;
 mod endpoints;
 mod hints;
-mod hold;
 mod key;
 mod lease;
 mod lines;
 mod liveness;
 mod lock;
+mod ownership;
 pub mod services;
 mod stream;
 #[cfg(test)]
@@ -67,7 +67,7 @@ pub use client::Client;
 pub use consumer::{DeliveredMessage, SharedConsumer};
 pub use election::{Campaign, Leadership};
 pub use endpoints::{
-    Ask, BadEndpoint, BadHeader, BatchRetries, Endpoints, Error, Problem, authorization,
+    ApiRequest, BadEndpoint, BadHeader, BatchRetries, Endpoints, Error, Problem, authorization,
 };
 pub use hints::{AddressFilter, HintPolicy, Hints};
 pub use key::{is_altered_by_proxies, key_path};

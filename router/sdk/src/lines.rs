@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::endpoints::{Ask, EndpointFailure, Endpoints, Error};
+use crate::endpoints::{ApiRequest, EndpointFailure, Endpoints, Error};
 use crate::liveness::{EndpointLiveness, UNRESPONSIVE};
 
 /// A node sends a heartbeat every 15 s on a quiet stream. A stream that misses three has lost its connection.
@@ -48,8 +48,8 @@ impl Lines {
         Ok(Lines::open_at(endpoints, endpoints.in_use(), &request).await?)
     }
 
-    pub(crate) fn request(path: &str, last: Option<u64>) -> Ask {
-        let request = Ask::new(Method::GET, path.to_owned());
+    pub(crate) fn request(path: &str, last: Option<u64>) -> ApiRequest {
+        let request = ApiRequest::new(Method::GET, path.to_owned());
         let mut request = request.own_header(ACCEPT, "application/x-ndjson");
         if let Some(last) = last {
             request =
@@ -61,10 +61,10 @@ impl Lines {
     pub(crate) async fn open_at(
         endpoints: &Endpoints,
         index: usize,
-        request: &Ask,
+        request: &ApiRequest,
     ) -> Result<Lines, EndpointFailure> {
-        let answer = endpoints.open_at(index, request).await?;
-        let revision = answer.headers().get("caucus-revision");
+        let response = endpoints.open_at(index, request).await?;
+        let revision = response.headers().get("caucus-revision");
         let revision = revision.and_then(|revision| revision.to_str().ok()?.parse().ok());
         let (liveness, mut monitor) = (endpoints.liveness().clone(), JoinSet::new());
         monitor.spawn(async move { liveness.failure(index).await });
@@ -74,7 +74,7 @@ impl Lines {
             monitor,
             received: Instant::now(),
             revision,
-            body: answer.into_body(),
+            body: response.into_body(),
             endpoint: endpoints.base(index).to_owned(),
             messages: JsonLineSplitter::default(),
         })

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use caucus_http_types::locks::{LockAcquire, LockAcquired, LockHeld, RequestedLockKind};
 
-use crate::endpoints::{Ask, Error};
-use crate::hold::{Acquisition, GuardOptions, HoldGuard};
+use crate::endpoints::{ApiRequest, Error};
 use crate::lease::requested_ttl;
+use crate::ownership::{Acquisition, GuardOptions, OwnershipGuard};
 use crate::{Client, Lease, encoded};
 
 /// The default TTL of a lock.
@@ -94,11 +94,11 @@ impl LockRequest {
                 wait: left.as_secs_f64(),
                 ..self.body.clone()
             };
-            Ask::post(format!("{path}/acquire"), &body)
+            ApiRequest::post(format!("{path}/acquire"), &body)
         };
         let accept = |LockAcquired { holder, ttl, .. }| {
             let (key, token) = (holder.key.clone(), holder.token);
-            let release = Ask::post(format!("{path}/release"), &LockHeld { key, token });
+            let release = ApiRequest::post(format!("{path}/release"), &LockHeld { key, token });
             Acquisition {
                 holder,
                 ttl_s: ttl,
@@ -106,7 +106,7 @@ impl LockRequest {
             }
         };
         let hold =
-            HoldGuard::take(self.client, self.guard, self.wait, make_request, accept).await?;
+            OwnershipGuard::take(self.client, self.guard, self.wait, make_request, accept).await?;
         Ok(Lock { hold })
     }
 }
@@ -115,7 +115,7 @@ impl LockRequest {
 /// lock is released when its lease expires.
 #[derive(Debug)]
 pub struct Lock {
-    hold: HoldGuard,
+    hold: OwnershipGuard,
 }
 
 impl Lock {

@@ -38,7 +38,7 @@ use serde_json::value::RawValue;
 pub use self::instance::InstanceClient;
 pub use self::registration::{RegistrationState, ServiceRegistration};
 pub use self::watch::InstanceWatch;
-use crate::{Ask, Client, Error, encoded};
+use crate::{ApiRequest, Client, Error, encoded};
 
 const SERIALIZABLE: &str = "consistency=serializable";
 
@@ -156,7 +156,7 @@ impl ServiceClient {
         }
         let separator = if parameters.is_empty() { "" } else { "?" };
         let url = format!("{path}{separator}{}", parameters.join("&"));
-        let request = Ask::new(Method::GET, url);
+        let request = ApiRequest::new(Method::GET, url);
         self.client.endpoints().send_for(&request).await
     }
 }

@@ -6,7 +6,7 @@ use caucus_http_types::problem::{Alive, MessageHead, StreamEnd};
 use hyper::header::HeaderName;
 use tokio::time::Instant;
 
-use crate::endpoints::{Ask, EndpointFailure, Endpoints, Error, RetryState};
+use crate::endpoints::{ApiRequest, EndpointFailure, Endpoints, Error, RetryState};
 use crate::lines::{Lines, SILENCE_MAX};
 
 /// The maximum size of the fragments of one revision. JSON escapes can make a deletion of 64 MiB six times as large.
@@ -94,7 +94,7 @@ impl ResumingStream {
         }
     }
 
-    fn request(&self) -> Ask {
+    fn request(&self) -> ApiRequest {
         let mut request = Lines::request(&self.path, self.last).until_stream_closes();
         if let Some(generation) = self.generation {
             let name = HeaderName::from_static("caucus-generation");

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
-use crate::{Ask, Client, Endpoints};
+use crate::{ApiRequest, Client, Endpoints};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const DONE: &str = r#"{"revision":7,"lease":"1","ttl":600,"key":"k","token":7}"#;
@@ -106,7 +106,7 @@ async fn the_error_code_selects_the_next_attempt() {
 async fn a_request_sends_its_deadline_unless_it_is_a_stream() {
     let node = NodeStub::start(200, vec![response(200, DONE)]).await;
     let client = client_of(&[&node]);
-    let read = Ask::new(Method::GET, "/v1/kv/a".to_owned()).wait(LIMIT);
+    let read = ApiRequest::new(Method::GET, "/v1/kv/a".to_owned()).wait(LIMIT);
     client.endpoints().send(&read).await.unwrap();
     client.endpoints().download(&read).await.unwrap();
     let sent_ms = |head: &str| {
@@ -123,7 +123,7 @@ async fn a_write_without_a_key_is_retried_after_busy_only_if_it_was_not_applied(
     for (outcome, requests) in [("not_applied", 2), ("unknown", 1)] {
         let busy = json!({"code": "busy", "retryable": true, "outcome": outcome}).to_string();
         let node = NodeStub::start(200, vec![response(503, &busy), response(200, DONE)]).await;
-        let write = Ask::new(Method::POST, "/v1/txn".to_owned());
+        let write = ApiRequest::new(Method::POST, "/v1/txn".to_owned());
         let sent = client_of(&[&node]).endpoints().send(&write).await;
         assert_eq!(
             (sent.is_ok(), node.heads().len()),
@@ -173,7 +173,7 @@ async fn only_a_retry_after_an_unknown_outcome_meets_its_own_effect() {
         (gone.clone(), false),
     ] {
         let node = NodeStub::start(200, vec![first, gone.clone()]).await;
-        let revoke = Ask::new(Method::DELETE, "/v1/leases/1".to_owned()).repeatable();
+        let revoke = ApiRequest::new(Method::DELETE, "/v1/leases/1".to_owned()).repeatable();
         let sent = client_of(&[&node]).endpoints().send(&revoke).await;
         let error = sent.unwrap_err();
         assert_eq!(error.may_be_own_effect("lease_not_found"), expected);
@@ -193,7 +193,7 @@ async fn a_late_request_can_meet_the_effect_of_its_second_copy() {
         first.write_all(gone.as_bytes()).await.unwrap();
         (first, second)
     };
-    let revoke = Ask::new(Method::DELETE, "/v1/leases/1".to_owned()).repeatable();
+    let revoke = ApiRequest::new(Method::DELETE, "/v1/leases/1".to_owned()).repeatable();
     let (sent, sockets) = tokio::join!(endpoints.send(&revoke), timeout(LIMIT, node));
     assert!(sockets.is_ok());
     assert!(sent.unwrap_err().may_be_own_effect("lease_not_found"));
@@ -204,7 +204,7 @@ async fn a_batch_avoids_an_isolated_node_and_is_retried() {
     let isolated = NodeStub::start(503, vec![response(200, DONE)]).await;
     let ready = NodeStub::start(200, vec![transient(504, "deadline"), response(200, DONE)]).await;
     let client = client_of(&[&isolated, &ready]);
-    let batch = Ask::new(Method::POST, "/v1/batch".to_owned());
+    let batch = ApiRequest::new(Method::POST, "/v1/batch".to_owned());
     let mut retries = crate::BatchRetries::new(client.endpoints());
     retries.send(&batch).await.unwrap();
     assert_eq!((isolated.heads().len(), ready.heads().len()), (0, 2));
@@ -249,7 +249,7 @@ async fn a_write_without_a_key_prefers_a_ready_node_and_is_sent_once() {
     for (readiness, expected) in [(200, (0, 1)), (503, (1, 0))] {
         let first = NodeStub::start(503, vec![transient(504, "deadline")]).await;
         let second = NodeStub::start(readiness, vec![transient(504, "deadline")]).await;
-        let write = Ask::new(Method::POST, "/v1/txn".to_owned());
+        let write = ApiRequest::new(Method::POST, "/v1/txn".to_owned());
         let sent = client_of(&[&first, &second]).endpoints().send(&write).await;
         assert_eq!(sent.unwrap_err().code(), Some("deadline"));
         assert_eq!((first.heads().len(), second.heads().len()), expected);
@@ -286,7 +286,7 @@ async fn a_refused_key_is_removed_only_if_no_attempt_can_have_been_applied() {
     ] {
         script.push(response(200, DONE));
         let node = NodeStub::start(200, script.clone()).await;
-        let mut write = Ask::new(Method::POST, "/v1/txn".to_owned());
+        let mut write = ApiRequest::new(Method::POST, "/v1/txn".to_owned());
         write.has_key_fallback = has_fallback;
         let sent = client_of(&[&node]).once(write).await;
         let heads = node.heads();
@@ -301,7 +301,7 @@ async fn a_refused_key_is_removed_only_if_no_attempt_can_have_been_applied() {
 async fn a_write_gets_no_key_unless_the_node_reports_support() {
     let node = NodeStub::start(200, vec![transient(504, "deadline"), response(200, DONE)]).await;
     let client = client_of(&[&node]);
-    let write = Ask::new(Method::POST, "/v1/txn".to_owned());
+    let write = ApiRequest::new(Method::POST, "/v1/txn".to_owned());
     let write = client.with_key_if_supported(write).await;
     client.endpoints().send(&write).await.unwrap_err();
     assert!(!node.heads()[0].contains("idempotency-key"));
@@ -312,7 +312,7 @@ async fn a_write_without_a_key_avoids_a_node_that_has_lost_a_group() {
     let first =
         NodeStub::with_probes([200, 503], Duration::ZERO, vec![transient(504, "deadline")]).await;
     let second = NodeStub::start(200, vec![response(200, DONE)]).await;
-    let write = Ask::new(Method::POST, "/v1/txn".to_owned());
+    let write = ApiRequest::new(Method::POST, "/v1/txn".to_owned());
     client_of(&[&first, &second])
         .endpoints()
         .send(&write)
@@ -326,7 +326,7 @@ async fn slow_readiness_probes_do_not_use_up_the_timeout() {
     let node = NodeStub::with_probes([503; 2], delay, vec![response(200, DONE)]).await;
     let urls = [node.url.clone(), node.url.clone()];
     let endpoints = Endpoints::new(&urls, Duration::from_secs(3)).unwrap();
-    let write = Ask::new(Method::POST, "/v1/txn".to_owned());
+    let write = ApiRequest::new(Method::POST, "/v1/txn".to_owned());
     endpoints.send(&write).await.unwrap();
     assert_eq!(endpoints.in_use(), 0);
 }

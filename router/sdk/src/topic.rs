@@ -6,7 +6,7 @@ use caucus_http_types::topics::Topic;
 use hyper::Method;
 
 use crate::encoded;
-use crate::endpoints::{Ask, Endpoints, Error};
+use crate::endpoints::{ApiRequest, Endpoints, Error};
 use crate::stream::ResumingStream;
 
 /// The events of a topic as JSON lines: each `message` once and in order, and `gone` for a gap.
@@ -23,7 +23,7 @@ impl TopicStream {
         from: &str,
         key: Option<&str>,
     ) -> Result<TopicStream, Error> {
-        let request = Ask::new(Method::GET, path_of(topic)).until_stream_closes();
+        let request = ApiRequest::new(Method::GET, path_of(topic)).until_stream_closes();
         let found: Topic = endpoints.read(&endpoints.send(&request).await?)?;
         let start = match from {
             "first" => Some(found.first),

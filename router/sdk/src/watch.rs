@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::endpoints::{Ask, Endpoints, Error};
+use crate::endpoints::{ApiRequest, Endpoints, Error};
 use crate::{Client, ResumingStream, encoded};
 
 /// A stream of key changes that delivers each revision once, in order and without gaps.
@@ -50,7 +50,7 @@ impl Watch {
         // The user may lack read permission outside the prefix.
         let prefix = &self.prefix;
         let path = format!("/v1/kv?prefix={prefix}&limit=1&keys_only=true&consistency=global");
-        let request = Ask::new(Method::GET, path).until_stream_closes();
+        let request = ApiRequest::new(Method::GET, path).until_stream_closes();
         let (endpoints, delay) = (self.endpoints.clone(), self.endpoints.delay_writes());
         self.starting.spawn(async move {
             let mut listing = Box::pin(endpoints.send_for::<Page<IgnoredAny>>(&request));

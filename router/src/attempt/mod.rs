@@ -157,12 +157,12 @@ impl Router {
                             .extended_limit(|| self.attempt_timeout(&sent, now))
                             .map(|it| deadline.min(now + it)),
                     };
-                    let answer = match extended {
+                    let response = match extended {
                         Some(ends) => self.await_slow(&sent, &mut pending, &mut retry, ends).await,
                         None => self.await_attempt(&sent, &mut pending, now, deadline).await,
                     };
-                    let is_open = answer.is_err();
-                    match self.judge(&sent, answer, now) {
+                    let is_open = response.is_err();
+                    match self.judge(&sent, response, now) {
                         Ok(reply) => return Ok(reply),
                         Err(error) => {
                             overdue.record((&sent, pending), is_open, &error);
@@ -286,10 +286,10 @@ impl Router {
     pub(crate) fn judge(
         &self,
         sent: &Sent,
-        answer: Result<Result<Reply, CallError>, Elapsed>,
+        response: Result<Result<Reply, CallError>, Elapsed>,
         now: Instant,
     ) -> Result<Reply, AttemptError> {
-        let judged = self.judged(sent, answer, now);
+        let judged = self.judged(sent, response, now);
         self.note_progress(sent, judged.as_ref().err(), now);
         trace::record((sent.group, sent.node), now, judged.as_ref());
         judged
@@ -298,10 +298,10 @@ impl Router {
     fn judged(
         &self,
         sent: &Sent,
-        answer: Result<Result<Reply, CallError>, Elapsed>,
+        response: Result<Result<Reply, CallError>, Elapsed>,
         now: Instant,
     ) -> Result<Reply, AttemptError> {
-        let mut reply = match answer {
+        let mut reply = match response {
             Ok(Ok(_)) if planted::fails(planted::ROUTER_ANSWERED) => {
                 return Err(AttemptError::NoAnswer);
             }
@@ -472,7 +472,7 @@ pub(crate) fn learn(sent: &Sent, error: &AttemptError) -> Option<NodeId> {
             | Failure::FutureRevision
             | Failure::Compacted { .. }
             | Failure::Conflict
-            | Failure::NameTaken
+            | Failure::IdempotencyKeyReused
             | Failure::Invalid(_)
             | Failure::Deadline { .. }
             | Failure::Rules,

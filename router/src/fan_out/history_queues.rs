@@ -52,7 +52,7 @@ impl PageRequest {
         !self.reply.is_closed()
     }
 
-    pub(crate) fn answer(self, result: Result<Vec<Arc<Event>>, GroupWatchEnd>) {
+    pub(crate) fn respond(self, result: Result<Vec<Arc<Event>>, GroupWatchEnd>) {
         // A closed watch has dropped its receiver.
         _ = self.reply.send(result.map(|events| (events, self.at)));
     }

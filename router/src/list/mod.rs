@@ -44,7 +44,7 @@ impl Router {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<Page, Error>> {
         Box::pin(async move {
-            if let Some(revision) = listing.revision.filter(|_| !listing.near) {
+            if let Some(revision) = listing.revision.filter(|_| !listing.prefers_local) {
                 self.check_granted(revision, deadline).await?;
             }
             let mut retry = Retry::new(false, listing.start.len() as u64);
@@ -254,9 +254,9 @@ impl PageQuery<'_> {
             below_floor: listing.below_floor,
             is_pinned: listing.pin.is_some(),
         });
-        if listing.near {
-            let near = router.send_to_any_replica(table, group, &body, deadline);
-            return near.await.and_then(buffer_of);
+        if listing.prefers_local {
+            let prefers_local = router.send_to_any_replica(table, group, &body, deadline);
+            return prefers_local.await.and_then(buffer_of);
         }
         if is_alone && listing.revision.is_none() {
             let local =

@@ -38,7 +38,7 @@ pub struct Listing {
     /// An extra key to read atomically with the range, which must lie in the same single vnode. Empty means none.
     pub beside: Bytes,
     /// Whether any replica that has caught up to `revision` may respond, without a quorum.
-    pub near: bool,
+    pub prefers_local: bool,
     /// The replica that serves a listing of one group's current state.
     pub mode: ReadMode,
     /// A buffer for paginating at a fixed revision, without a delimiter, hash or extra key.

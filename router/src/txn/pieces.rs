@@ -13,10 +13,10 @@ use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::range::successor;
 use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{
-    Answer, Compare, Filter, Item, NoOpMode, Remove, Removed, Span, Txn, TxnDone,
+    Compare, Filter, Item, NoOpMode, OpResponse, Remove, Removed, Span, Txn, TxnDone,
 };
 use caucus_api::txn::{TxnBuilder, only};
-use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
+use caucus_api::{ProblemKind, TxnOp, TxnOpResponse};
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
 use caucus_sync::Backoff;
@@ -74,7 +74,7 @@ pub(super) fn lone_removal(txn: &mut Txn) -> Option<LoneRemoval> {
 pub(super) fn needs_chunks(whole: &Result<Transacted, Error>) -> bool {
     match whole {
         Ok(transacted) => exceeds_txn_limits(&transacted.done),
-        Err(error) => error.reason == Reason::NameTaken,
+        Err(error) => error.reason == Reason::IdempotencyKeyReused,
     }
 }
 
@@ -229,7 +229,10 @@ impl LargeDeletion {
             }
             Err(error) => error,
         };
-        let is_refusal = matches!(error.reason, Reason::Invalid(_) | Reason::NameTaken);
+        let is_refusal = matches!(
+            error.reason,
+            Reason::Invalid(_) | Reason::IdempotencyKeyReused
+        );
         if continues || self.has_deleted || (self.name.is_some() && !is_refusal) {
             error.outcome = Outcome::Unknown;
         }
@@ -263,14 +266,14 @@ impl LargeDeletion {
             Some(name) => self.mark(name.step(1)).await?.0,
             None => last.revision,
         };
-        let answer = self.result.take().map(|all| Answer {
-            answer: Some(TxnOpAnswer::Removed(all)),
+        let response = self.result.take().map(|all| OpResponse {
+            response: Some(TxnOpResponse::Removed(all)),
         });
         Ok(TxnDone {
             revision,
             path: vec![true],
-            forgotten: answer.is_none(),
-            answers: Vec::from_iter(answer),
+            forgotten: response.is_none(),
+            responses: Vec::from_iter(response),
             ..TxnDone::default()
         })
     }
@@ -442,14 +445,14 @@ impl LargeDeletion {
     /// Executes a chunk. Without an idempotency key, the chunks add up to the result.
     async fn remove(&mut self, txn: Txn) -> Result<TxnDone, Error> {
         let mut done = self.send_chunk(txn).await?;
-        self.has_deleted |= done.forgotten || !done.answers.is_empty();
+        self.has_deleted |= done.forgotten || !done.responses.is_empty();
         if self.name.is_none() {
             if done.forgotten || !self.has_caller() {
                 self.result = None;
             }
-            for did in done.answers.drain(..) {
+            for did in done.responses.drain(..) {
                 if let Some(all) = &mut self.result
-                    && let Some(TxnOpAnswer::Removed(removed)) = did.answer
+                    && let Some(TxnOpResponse::Removed(removed)) = did.response
                 {
                     all.count += removed.count;
                     all.previous.extend(removed.previous);

@@ -111,18 +111,18 @@ impl Router {
         if let Some(follow_response) = pending.early.take() {
             return Ok(follow_response);
         }
-        let mut answer = timeout_at(pending.sent_at + OVERDUE_AFTER, &mut pending.pending).await;
-        if answer.is_err() {
+        let mut response = timeout_at(pending.sent_at + OVERDUE_AFTER, &mut pending.pending).await;
+        if response.is_err() {
             let abandon = || self.abandonment(pending.sent.clone(), pending.sent_at);
             tokio::select! {
                 biased;
-                reply = &mut pending.pending => answer = Ok(reply),
+                reply = &mut pending.pending => response = Ok(reply),
                 () = pending.abandonment.get_or_insert_with(abandon) => {}
             }
         }
         let group = pending.sent.group;
         let failed = |error: &AttemptError| self.watch_error(group, Some(&pending.sent), error);
-        let reply = match self.judge(&pending.sent, answer, pending.sent_at) {
+        let reply = match self.judge(&pending.sent, response, pending.sent_at) {
             Ok(reply) => reply,
             Err(AttemptError::Failure(Failure::Compacted { .. })) => {
                 return Err(WatchError::Compacted);
@@ -274,8 +274,8 @@ fn follow_response(followed: Followed) -> Option<FollowResponse> {
         position: followed.position,
         is_held: followed.is_held,
         has_more: followed.has_more,
-        held: match followed.hold {
-            Some(hold) => Some(HeldPage::decode(*hold)?),
+        held: match followed.undecided {
+            Some(undecided) => Some(HeldPage::decode(*undecided)?),
             None => None,
         },
     })

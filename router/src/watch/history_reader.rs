@@ -100,7 +100,7 @@ impl HistoryReader {
                 Ok(_) | Err(RequestError::Stale { .. }) => Ok(Vec::new()),
                 Err(failure) => Err(end(failure, request.at)),
             };
-            request.answer(result);
+            request.respond(result);
         }
     }
 
@@ -141,7 +141,7 @@ impl HistoryReader {
             }
             match events.is_empty() && request.at < request.through {
                 true => self.waiting.push(request),
-                false => request.answer(Ok(events)),
+                false => request.respond(Ok(events)),
             }
         }
     }
@@ -154,7 +154,7 @@ impl HistoryReader {
         let is_failed = |it: &mut PageRequest| self.complete_from.is_none() || it.at <= after;
         for request in self.waiting.extract_if(.., is_failed) {
             let end = end(failure, request.at);
-            request.answer(Err(end));
+            request.respond(Err(end));
         }
     }
 }

@@ -61,7 +61,7 @@ struct MockLeaderState {
     unanswered: Option<Vec<ReplyTo>>,
 }
 
-fn answer(call: u64, reply: ReplyTo, body: ReplyBody) {
+fn respond(call: u64, reply: ReplyTo, body: ReplyBody) {
     reply(Reply {
         call,
         body: Some(body),
@@ -102,7 +102,7 @@ impl MockLeaderState {
 impl Groups for MockLeader {
     fn submit(&self, request: Request, reply: ReplyTo) {
         if matches!(request.body, Some(RequestBody::PinHistory(_))) {
-            return answer(request.call, reply, ReplyBody::Outcome(Default::default()));
+            return respond(request.call, reply, ReplyBody::Outcome(Default::default()));
         }
         let mut played = self.0.lock().unwrap();
         if let Some(leader) = played.second_group.clone().filter(|_| request.group == 2) {
@@ -120,10 +120,10 @@ impl Groups for MockLeader {
                 (played.reach, played.ahead_after) = (follow.reach, follow.ahead_after);
                 if std::mem::take(&mut played.refuses_next) {
                     let moved = ReplyBody::Error(Failure::Moved { epoch: 0 }.into());
-                    return answer(request.call, reply, moved);
+                    return respond(request.call, reply, moved);
                 }
                 if let Some((call, before)) = played.open.take() {
-                    answer(call, before, played.followed(u64::MAX));
+                    respond(call, before, played.followed(u64::MAX));
                 }
                 if !follow.partial {
                     played.open = Some((request.call, reply));
@@ -145,7 +145,7 @@ impl Groups for MockLeader {
             other => panic!("{other:?}"),
         };
         drop(played);
-        answer(request.call, reply, body);
+        respond(request.call, reply, body);
     }
 
     fn progress(&self, _: SessionProgress) {}
@@ -341,7 +341,7 @@ async fn watch_after_narrowing(compacted: u64) -> (Watches, [Arc<MockLeader>; 2]
             played.open.take().unwrap()
         };
         let moved = Failure::Moved { epoch: 0 };
-        answer(call, reply, ReplyBody::Error(moved.into()));
+        respond(call, reply, ReplyBody::Error(moved.into()));
     }
     (watches, [current, lagging])
 }
@@ -368,7 +368,7 @@ async fn a_group_of_deselected_vnodes_reports_a_stall() {
         // The selected group keeps responding.
         let mut played = current.0.lock().unwrap();
         if let Some((call, reply)) = played.open.take() {
-            answer(call, reply, played.followed(u64::MAX));
+            respond(call, reply, played.followed(u64::MAX));
         }
     }
     assert_eq!(ends, [End::Stalled]);
@@ -409,7 +409,7 @@ async fn a_split_adds_only_the_groups_within_the_watched_range() {
         maps.publish(Arc::new(ClusterMap::new(content).unwrap()));
         let (call, reply) = first.0.lock().unwrap().open.take().unwrap();
         let moved = Failure::Moved { epoch: 0 };
-        answer(call, reply, ReplyBody::Error(moved.into()));
+        respond(call, reply, ReplyBody::Error(moved.into()));
         let update = tokio::time::timeout(wait, next(&mut watches)).await;
         assert!(update.is_err(), "{update:?}");
         assert_eq!(second.0.lock().unwrap().open.is_some(), is_within);
@@ -452,7 +452,7 @@ async fn revisions_after_widening(version: u64, first_since: u64) -> Vec<u64> {
     maps.publish(two_groups(version, Rule::WholeKey, 25));
     let (call, reply) = first.0.lock().unwrap().open.take().unwrap();
     let moved = Failure::Moved { epoch: 0 };
-    answer(call, reply, ReplyBody::Error(moved.into()));
+    respond(call, reply, ReplyBody::Error(moved.into()));
     let mut revisions = Vec::new();
     while let Ok(update) = tokio::time::timeout(wait, next(&mut watches)).await {
         revisions.extend(update.unwrap());
@@ -508,7 +508,7 @@ async fn a_compacted_session_ends_only_the_watches_that_miss_events() {
         played.open.take().unwrap()
     };
     let failure = Failure::Compacted { revision: 20 };
-    answer(call, reply, ReplyBody::Error(failure.into()));
+    respond(call, reply, ReplyBody::Error(failure.into()));
     let updates = [next(&mut watches).await, next(&mut watches).await];
     assert!(updates.contains(&Ok(vec![30])));
     assert!(updates.contains(&Err(End::Compacted { revision: 20 })));
@@ -542,7 +542,7 @@ async fn a_response_is_delivered_by_the_routing_rules_of_its_request() {
         played.changes.push(10);
         (played.open.take().unwrap(), played.followed(9))
     };
-    answer(call, reply, body);
+    respond(call, reply, body);
     let wait = Duration::from_millis(100);
     let update = tokio::time::timeout(wait, next(&mut watches)).await;
     assert_eq!(update, Ok(Ok(vec![10])));
@@ -566,7 +566,7 @@ async fn excess_progress_requests_are_merged() {
             played.position = position;
             (played.open.take().unwrap(), played.followed(9))
         };
-        answer(call, reply, body);
+        respond(call, reply, body);
         tokio::time::sleep(wait).await;
         assert_eq!(watches.try_next().is_some(), is_notified, "{position}");
     }

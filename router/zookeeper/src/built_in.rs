@@ -25,8 +25,8 @@ pub(super) fn is_needed_by(step: &ZnodeStep) -> bool {
 }
 
 /// Whether the result of a read shows that a built-in znode is missing.
-pub(super) fn is_missing(request: &Request, answer: &Result<ZkResponse, Code>) -> bool {
-    match (request, answer) {
+pub(super) fn is_missing(request: &Request, response: &Result<ZkResponse, Code>) -> bool {
+    match (request, response) {
         (_, Err(Code::NoNode)) => is_read_by(request),
         (Request::MultiRead(reads), Ok(ZkResponse::Multi(results))) => {
             let missing = MultiStepResult::Refused(Code::NoNode);

@@ -65,7 +65,7 @@ impl Client {
         let start = znode::directory(&self.tree.root, path.as_bytes());
         let end = prefix_end(&start).unwrap_or_default();
         let action = AuthAction::Range(Access::Read, &start, &end);
-        let Some(charge) = self.frontend.admit_shared_scan(action, deadline).await? else {
+        let Some(charge) = self.accessor.admit_shared_scan(action, deadline).await? else {
             return Ok(None);
         };
         let (system, lane) = (self.as_system(), &self.tree.lane);
@@ -139,7 +139,7 @@ impl Client {
             ..Listing::default()
         };
         let (mut page, (znode, record)) = loop {
-            let mut page = self.frontend.list(&listing, at_least, deadline).await?;
+            let mut page = self.accessor.list(&listing, at_least, deadline).await?;
             if let Some(found) = parted(page.beside.take().map(|record| *record)) {
                 break (page, found);
             }
@@ -161,8 +161,8 @@ impl Client {
                 break;
             };
             listing.start = start;
-            (listing.pin).get_or_insert_with(|| self.frontend.pin(page.revision));
-            page = self.frontend.list(&listing, Revision(0), deadline).await?;
+            (listing.pin).get_or_insert_with(|| self.accessor.pin(page.revision));
+            page = self.accessor.list(&listing, Revision(0), deadline).await?;
         }
         *shown = record.mod_revision.max(below.mod_revision);
         Ok(ZnodeSummary {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use caucus_access::{AdmissionPermit, Frontend, Peer};
+use caucus_access::{Accessor, AdmissionPermit, Peer};
 use caucus_api::shard::ZnodeId;
 use caucus_router::LeaseError;
 use caucus_zookeeper_wire::{Code, Request, WatchOf, ZkResponse};
@@ -23,7 +23,7 @@ use super::watches::{Notification, PendingZkWatch, WatchSubscriber, ZkWatchKind}
 pub(super) struct Client {
     pub(super) tree: Arc<ZnodeTree>,
     /// The frontend bound to the client's principal. It is prepaid: each request is charged before it executes.
-    pub(super) frontend: Frontend,
+    pub(super) accessor: Accessor,
     pub(super) peer: Arc<Peer>,
     pub(super) session: ZkSession,
     /// The client's authenticated identities.
@@ -39,19 +39,19 @@ pub(super) struct PendingZkReply {
     pub(super) kind: i32,
     /// The highest revision that the response reflects, or 0 for none.
     pub(super) shown: u64,
-    pub(super) answer: Result<ZkResponse, Code>,
+    pub(super) response: Result<ZkResponse, Code>,
     /// The watch that the response sets.
     pub(super) watch: Option<PendingZkWatch>,
 }
 
 impl PendingZkReply {
     /// Creates a response that reflects no revision and sets no watch.
-    pub(super) fn new(request: &PipelinedRequest, answer: Result<ZkResponse, Code>) -> Self {
+    pub(super) fn new(request: &PipelinedRequest, response: Result<ZkResponse, Code>) -> Self {
         PendingZkReply {
             xid: request.xid,
             kind: request.request.kind(),
             shown: 0,
-            answer,
+            response,
             watch: None,
         }
     }
@@ -95,7 +95,7 @@ pub(super) fn refused_on_error(
 
 /// The result of a read.
 pub(super) struct ZkReadResult {
-    pub(super) answer: Result<ZkResponse, Code>,
+    pub(super) response: Result<ZkResponse, Code>,
     /// The revision at which the read was served.
     pub(super) at: u64,
     /// The newest revision that the result reflects.
@@ -117,7 +117,7 @@ impl ZkReadResult {
             self = repeat.await?;
             self.watch = watch;
         }
-        let is_set = match &self.answer {
+        let is_set = match &self.response {
             Ok(_) => true,
             Err(code) => matches!(request, Request::Exists(_)) && *code == Code::NoNode,
         };
@@ -184,14 +184,14 @@ impl Client {
         }
         let permit = self.tree.gate.wait().await;
         // A wait at a user's own limit is no load.
-        let permit = (!self.frontend.has_cost_limit()).then_some(permit);
+        let permit = (!self.accessor.has_cost_limit()).then_some(permit);
         (permit, self.start_clock())
     }
 
     /// Returns the deadline of a batch that starts now.
     fn start_clock(&self) -> Instant {
         // A full queue hides the client's pings, so only timely responses keep the connection open.
-        self.frontend.bound_waits(self.session.session_timeout / 3);
+        self.accessor.bound_waits(self.session.session_timeout / 3);
         self.deadline()
     }
 
@@ -233,7 +233,7 @@ impl Client {
         let (mut newest, mut replies) = (seen, Vec::with_capacity(found.len()));
         for (requests, first) in requests.iter().zip(found) {
             let request = &requests.request;
-            if built_in::is_missing(request, &first.answer) {
+            if built_in::is_missing(request, &first.response) {
                 newest = newest.max(built_in::recreate(&self.tree, deadline).await?);
             }
             let repeat = async move { self.look(request, newest, deadline).await };
@@ -245,7 +245,7 @@ impl Client {
             replies.push(PendingZkReply {
                 shown: found.shown,
                 watch: found.watch,
-                ..PendingZkReply::new(requests, found.answer)
+                ..PendingZkReply::new(requests, found.response)
             });
         }
         Ok(replies.into_iter().collect())
@@ -258,7 +258,7 @@ impl Client {
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
         let mut ran = ZkBatchResult::default();
-        let answer = match &pipelined.request {
+        let response = match &pipelined.request {
             Request::SetWatches(set) => {
                 return self.set_watches(pipelined, set, None, deadline).await;
             }
@@ -278,7 +278,7 @@ impl Client {
             Request::Reconfig(_) => Err(Code::ReconfigDisabled),
             _ => Err(Code::Unimplemented),
         };
-        ran.replies.push(PendingZkReply::new(pipelined, answer));
+        ran.replies.push(PendingZkReply::new(pipelined, response));
         Ok(ran)
     }
 
@@ -289,10 +289,10 @@ impl Client {
         deadline: Instant,
     ) -> Result<ZkBatchResult, ZkFailure> {
         // Revoke as the system, so that the ephemeral znodes are deleted regardless of the client's permissions.
-        let frontend = self.tree.frontend.as_system();
-        match frontend.revoke(self.session.id, deadline).await {
+        let accessor = self.tree.accessor.as_system();
+        match accessor.revoke(self.session.id, deadline).await {
             Ok(_) => {
-                self.frontend
+                self.accessor
                     .record_action("close_session", Some(self.session.id))
                     .await
             }
@@ -302,7 +302,7 @@ impl Client {
         }
         let reply = PendingZkReply {
             // The events of all deletions, which can take several revisions, precede the response.
-            shown: frontend.highest().0,
+            shown: accessor.highest().0,
             ..PendingZkReply::new(request, Ok(ZkResponse::Empty))
         };
         Ok(ZkBatchResult {
@@ -314,7 +314,7 @@ impl Client {
     /// Returns the client without the permissions and the limits of its Caucus user. ACLs still apply.
     pub(super) fn as_system(&self) -> Client {
         Client {
-            frontend: self.frontend.as_system(),
+            accessor: self.accessor.as_system(),
             ..self.clone()
         }
     }
@@ -330,10 +330,10 @@ impl Client {
             1 => ZkWatchKind::Recursive,
             _ => return Ok(Err(Code::BadArguments)),
         };
-        self.frontend.charge_request(None, false)?;
+        self.accessor.charge_request(None, false)?;
         self.tree.lane.ensure_started(deadline).await?;
         // Changes from before this request do not trigger the watch.
-        let now = self.frontend.granted(deadline).await?;
+        let now = self.accessor.granted(deadline).await?;
         let lane = &self.tree.lane;
         lane.table()
             .add(&self.reader, &watch.path, kind, now.0.max(seen))?;

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{Frontend, Peer};
+use caucus_access::{Accessor, Peer};
 use caucus_tls::Stream;
 use caucus_zookeeper_wire::jute::{Input, Jute, Malformed, frame};
 use caucus_zookeeper_wire::{
@@ -85,7 +85,7 @@ impl Drop for ZkWatchCleanup<'_> {
 pub(super) async fn serve_client(
     stream: Stream,
     peer: Peer,
-    caller_frontend: Frontend,
+    caller_frontend: Accessor,
     tree: &Arc<ZnodeTree>,
     (greeting_max, cut): (Duration, CancellationToken),
 ) {
@@ -121,7 +121,7 @@ pub(super) async fn serve_client(
         client: Arc::new(Client {
             reader: WatchSubscriber::new(number, events, cut.clone(), &caller_frontend, &ids),
             tree: tree.clone(),
-            frontend: caller_frontend.prepaid(),
+            accessor: caller_frontend.prepaid(),
             peer: Arc::new(peer),
             session,
             ids,
@@ -166,10 +166,10 @@ impl ZkConnection {
         loop {
             // A resumed session has closed its previous connection by now, so it can take that connection's room.
             if self.client.peer.slot.is_provisional() && self.client.is_admitted() {
-                establish(&self.client.peer, &self.client.frontend, Duration::ZERO).await?;
+                establish(&self.client.peer, &self.client.accessor, Duration::ZERO).await?;
             }
             // Any response would confirm a session that the new primary has ended.
-            let current = self.client.frontend.check_not_abandoned();
+            let current = self.client.accessor.check_not_abandoned();
             current.map_err(|error| ZkFailure::Disconnect(error.to_string()))?;
             self.client.check_credentials()?;
             self.take_requests();
@@ -324,7 +324,7 @@ impl ZkConnection {
         Ok(())
     }
 
-    fn write(&mut self, xid: i32, code: Code, answer: Option<&ZkResponse>) {
+    fn write(&mut self, xid: i32, code: Code, response: Option<&ZkResponse>) {
         self.stats.lock().traffic.sent += 1;
         let header = ReplyHeader {
             xid,
@@ -333,8 +333,8 @@ impl ZkConnection {
         };
         frame(&mut self.wire.out, |out| {
             header.write(out);
-            if let Some(answer) = answer {
-                answer.write(out);
+            if let Some(response) = response {
+                response.write(out);
             }
         });
     }
@@ -347,7 +347,7 @@ impl ZkConnection {
     ) -> Result<(), ZkFailure> {
         let mut ran = ran?;
         if matches!(batch, pipeline::ZkBatch::Reads(_)) {
-            let responses = ran.replies.iter().flat_map(|reply| &reply.answer);
+            let responses = ran.replies.iter().flat_map(|reply| &reply.response);
             self.response_bytes = responses.map(response_bytes).max().unwrap_or(0);
         }
         let (lane, reader) = (&self.client.tree.lane, &self.client.reader);
@@ -360,7 +360,7 @@ impl ZkConnection {
             .events
             .release(&mut self.notifications, ran.notifications)?;
         if ran.ends {
-            if let Some(Err(code)) = ran.replies.last().map(|reply| &reply.answer) {
+            if let Some(Err(code)) = ran.replies.last().map(|reply| &reply.response) {
                 let from = self.client.peer.address;
                 ZkFailure::Code(*code).log_disconnect(from, "authentication failed: ");
             }
@@ -396,7 +396,7 @@ impl ZkConnection {
                 }
                 return;
             };
-            let code = reply.answer.as_ref().err().copied().unwrap_or(Code::Ok);
+            let code = reply.response.as_ref().err().copied().unwrap_or(Code::Ok);
             let meters = &self.client.tree.meters;
             meters.answered(reply.kind, code, batch.took);
             self.seen = self.seen.max(reply.shown);
@@ -410,7 +410,7 @@ impl ZkConnection {
                 unix_ms: batch.unix_ms,
                 took: batch.took,
             });
-            let body = reply.answer.as_ref().ok();
+            let body = reply.response.as_ref().ok();
             self.write(reply.xid, code, body.or(ZkResponse::of_error(reply.kind)));
         }
         self.unwritten = Some(batch);

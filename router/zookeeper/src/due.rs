@@ -26,8 +26,8 @@ pub(super) async fn remove_all(tree: &ZnodeTree) {
     loop {
         sleep(tree.options.expiry_interval).await;
         // A follower copies the deletions of its source. A restore may not have written the children of a znode yet.
-        if tree.frontend.check_primary().is_ok()
-            && !tree.frontend.is_restoring(&tree.root)
+        if tree.accessor.check_primary().is_ok()
+            && !tree.accessor.is_restoring(&tree.root)
             && let Err(failure) = look(tree).await
         {
             BackgroundTask::ZnodeExpiry.retries(failure);
@@ -44,10 +44,10 @@ async fn look(tree: &ZnodeTree) -> Result<(), ZkFailure> {
         keys_only: true,
         ..Listing::default()
     };
-    let frontend = tree.frontend.as_system();
+    let accessor = tree.accessor.as_system();
     loop {
-        let deadline = Instant::now() + frontend.options().timeout;
-        let page = frontend.list(&listing, Revision(0), deadline).await?;
+        let deadline = Instant::now() + accessor.options().timeout;
+        let page = accessor.list(&listing, Revision(0), deadline).await?;
         let paths = page.items.iter();
         let paths = paths.map(|item| item.key.slice(prefix.len()..));
         let looked: Vec<_> = paths.map(|path| if_due(tree, path)).collect();
@@ -94,10 +94,10 @@ async fn remove(tree: &ZnodeTree, paths: Vec<Bytes>) -> Result<(), ZkFailure> {
             ..ZnodeStep::default()
         }])
     }));
-    let frontend = tree.frontend.as_system();
-    let deadline = Instant::now() + frontend.options().timeout;
+    let accessor = tree.accessor.as_system();
+    let deadline = Instant::now() + accessor.options().timeout;
     // The group refuses a single step if its znode has changed, or is already deleted.
-    write(&frontend, units, deadline).await.map(drop)
+    write(&accessor, units, deadline).await.map(drop)
 }
 
 /// Returns the path if the znode is currently eligible for deletion. The state machine checks again when it applies the
@@ -108,9 +108,9 @@ fn if_due(tree: &ZnodeTree, path: Bytes) -> BoxFuture<'_, Result<Option<Bytes>, 
             znode::key(&tree.root, &path),
             znode::directory(&tree.root, &path),
         );
-        let frontend = tree.frontend.as_system();
-        let deadline = Instant::now() + frontend.options().timeout;
-        let read = frontend.get_with_sibling((key, below), ReadMode::Leader, Revision(0), deadline);
+        let accessor = tree.accessor.as_system();
+        let deadline = Instant::now() + accessor.options().timeout;
+        let read = accessor.get_with_sibling((key, below), ReadMode::Leader, Revision(0), deadline);
         let (read, beside) = read.await?;
         let Some(znode) = read.record.and_then(|record| record.znode) else {
             return Ok(None);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{Frontend, Peer};
+use caucus_access::{Accessor, Peer};
 use caucus_zookeeper_wire::jute::{Input, Jute, Malformed, frame};
 use caucus_zookeeper_wire::{Code, ConnectRequest, ConnectResponse};
 
@@ -22,14 +22,14 @@ const SESSION_WAIT_MAX: Duration = Duration::from_secs(8);
 pub(super) async fn greet(
     wire: &mut ZkFraming,
     tree: &ZnodeTree,
-    (peer, client): (&Peer, &Frontend),
+    (peer, client): (&Peer, &Accessor),
 ) -> Result<Option<(ZkSession, u64)>, ZkFailure> {
     let greeting = loop {
         peer.slot.set_busy(!wire.arrived.is_empty());
         if let Some(word) = wire.arrived.get(..4)
-            && let Some(answer) = four_letter::answer(tree, word).await
+            && let Some(response) = four_letter::respond(tree, word).await
         {
-            wire.out.extend_from_slice(answer.as_bytes());
+            wire.out.extend_from_slice(response.as_bytes());
             wire.flush().await?;
             wire.end().await;
             return Ok(None);
@@ -61,7 +61,7 @@ pub(super) async fn greet(
         }
         is_known(seen, tree).await?;
     }
-    let answer = match &session {
+    let response = match &session {
         None => ConnectResponse {
             password: Some(Bytes::from_static(&[0; 16])),
             ..ConnectResponse::default()
@@ -74,7 +74,7 @@ pub(super) async fn greet(
         },
     };
     frame(&mut wire.out, |out| {
-        answer.write(out);
+        response.write(out);
         if has_read_only_flag {
             false.write(out);
         }
@@ -91,7 +91,7 @@ pub(super) async fn greet(
 /// Applies the connection limits. A refusal closes the connection, so that the client tries another node.
 pub(super) async fn establish(
     peer: &Peer,
-    client: &Frontend,
+    client: &Accessor,
     wait_max: Duration,
 ) -> Result<(), ZkFailure> {
     let established = Box::pin(peer.slot.establish(client, wait_max)).await;
@@ -106,7 +106,7 @@ async fn session(
     let session_timeout = tree.session_timeout(connect_request.timeout_ms);
     let deadline = tree.deadline(session_timeout.min(SESSION_WAIT_MAX));
     // A handshake has no error codes, so only the log can name the followed store.
-    let is_primary = tree.frontend.check_primary();
+    let is_primary = tree.accessor.check_primary();
     is_primary.map_err(|error| ZkFailure::Disconnect(error.to_string()))?;
     match connect_request.session.cast_unsigned() {
         0 => {

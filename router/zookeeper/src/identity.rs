@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use caucus_access::{AuthAction, Frontend};
+use caucus_access::{Accessor, AuthAction};
 use caucus_api::shard::ZnodeId;
 use caucus_router::Denial;
 use caucus_tls::Stream;
@@ -67,14 +67,14 @@ impl ZkBatchResult {
 }
 
 impl Client {
-    /// Returns the client with one more identity, acting through `frontend`.
-    pub(super) fn with_identity(&self, scheme: &str, id: String, frontend: Frontend) -> Client {
+    /// Returns the client with one more identity, acting through `accessor`.
+    pub(super) fn with_identity(&self, scheme: &str, id: String, accessor: Accessor) -> Client {
         let mut client = self.clone();
         add(&mut client.ids, scheme, id, &self.tree.options);
         let lane = &self.tree.lane;
         lane.table()
-            .identify(&mut client.reader, &frontend, &client.ids);
-        client.frontend = frontend.prepaid();
+            .identify(&mut client.reader, &accessor, &client.ids);
+        client.accessor = accessor.prepaid();
         client
     }
 
@@ -100,27 +100,27 @@ impl Client {
             let reason = format!(
                 "a ZooKeeper connection is limited to {IDENTITIES_MAX} identities with {IDENTITY_BYTES_MAX} bytes in total"
             );
-            self.frontend
+            self.accessor
                 .reject_sign_in(&self.peer, None, &reason)
                 .await;
             return None;
         }
-        let mut frontend = self.frontend.clone();
+        let mut accessor = self.accessor.clone();
         // With authentication enabled, the credentials may also identify a Caucus user. Otherwise they serve only ACLs,
         // and the client keeps the user that it has. Unchecked credentials replace that user, which ends the connection.
-        if frontend.is_auth_enabled() {
+        if accessor.is_auth_enabled() {
             let basic = format!("Basic {}", BASE64_STANDARD.encode(proof));
             let mut headers = HeaderMap::new();
             headers.insert(AUTHORIZATION, HeaderValue::try_from(basic).ok()?);
-            if let Some(admitted) = self.tree.frontend.admit(&headers, &self.peer).await
+            if let Some(admitted) = self.tree.accessor.admit(&headers, &self.peer).await
                 && (admitted.user_name().is_some()
-                    || frontend.user_name().is_none()
+                    || accessor.user_name().is_none()
                     || admitted.judge(&AuthAction::SignedIn) == Some(Err(Denial::Crowded)))
             {
-                frontend = admitted;
+                accessor = admitted;
             }
         }
-        Some(self.with_identity(DIGEST, id, frontend))
+        Some(self.with_identity(DIGEST, id, accessor))
     }
 
     pub(super) fn who_am_i(&self) -> ZkResponse {
@@ -140,7 +140,7 @@ impl Client {
         if self.peer.certificate.is_none() && self.ids.iter().all(|id| id.scheme != DIGEST) {
             return Ok(());
         }
-        match self.frontend.judge(&AuthAction::SignedIn) {
+        match self.accessor.judge(&AuthAction::SignedIn) {
             Some(Err(denial @ (Denial::NotSignedIn | Denial::Crowded))) => {
                 let why = format!("the client must present its credentials again: {denial}");
                 Err(ZkFailure::Disconnect(why))
@@ -168,7 +168,7 @@ impl Client {
     /// Records the rejection of an unauthenticated client, and ends its connection after the reply.
     pub(super) async fn refuse_unauthenticated(&self, reply: PendingZkReply) -> ZkBatchResult {
         let reason = "the client has no identity of a scheme in `zookeeper.required_auth_schemes`";
-        self.frontend.reject_sign_in(&self.peer, None, reason).await;
+        self.accessor.reject_sign_in(&self.peer, None, reason).await;
         ZkBatchResult {
             ends: true,
             ..ZkBatchResult::from_iter([reply])

@@ -219,9 +219,9 @@ impl ZnodeTree {
 
     /// Renews leases. After a failure, the next round retries.
     async fn renew(&self, sessions: &[u64], now: Instant, timeout: Duration) {
-        let frontend = self.frontend.as_system();
+        let accessor = self.accessor.as_system();
         let deadline = now + timeout;
-        match frontend.keep_all_alive(sessions.to_vec(), deadline).await {
+        match accessor.keep_all_alive(sessions.to_vec(), deadline).await {
             Ok(found) => self.confirm(&found, now),
             Err(error) => {
                 BackgroundTask::ZookeeperSessions.retries(error);

@@ -71,7 +71,7 @@ fn watched(request: &Request) -> Option<(&str, ZkWatchKind)> {
 
 fn over_limit() -> ZkReadResult {
     ZkReadResult {
-        answer: Err(Code::QuotaExceeded),
+        response: Err(Code::QuotaExceeded),
         at: u64::MAX,
         shown: 0,
         watch: None,
@@ -121,7 +121,7 @@ impl Client {
         deadline: Instant,
     ) -> BoxFuture<'a, Result<ZkReadResult, ZkFailure>> {
         let charges_itself = matches!(request, Request::Sync(_) | Request::MultiRead(_));
-        match charges_itself || self.frontend.charge_request(None, false).is_ok() {
+        match charges_itself || self.accessor.charge_request(None, false).is_ok() {
             true => self.look_at(request, point, deadline),
             false => Box::pin(std::future::ready(Ok(over_limit()))),
         }
@@ -137,10 +137,10 @@ impl Client {
             let mut backoff = BUSY_BACKOFF;
             loop {
                 let (mut at, mut shown) = (u64::MAX, 0);
-                let answer = self.answer(request, point, deadline, (&mut at, &mut shown));
-                let answer = answer.await;
-                let answer = match (answer, point) {
-                    (Ok(answer), _) => Ok(answer),
+                let response = self.respond(request, point, deadline, (&mut at, &mut shown));
+                let response = response.await;
+                let response = match (response, point) {
+                    (Ok(response), _) => Ok(response),
                     (Err(ZkFailure::Code(code)), _) => Err(code),
                     (Err(ZkFailure::Compacted(oldest)), ZkReadPoint::Latest(seen))
                         if oldest > seen =>
@@ -160,7 +160,7 @@ impl Client {
                     (Err(cut), _) => return Err(cut),
                 };
                 return Ok(ZkReadResult {
-                    answer,
+                    response,
                     at,
                     shown,
                     watch: None,
@@ -169,7 +169,7 @@ impl Client {
         })
     }
 
-    async fn answer(
+    async fn respond(
         &self,
         request: &Request,
         point: ZkReadPoint,
@@ -218,13 +218,13 @@ impl Client {
         let (root, revision) = (&self.tree.root, Revision(*at));
         if let Some(counted) = usage::quota_subject(path) {
             self.may(&node.znode, permission::READ)?;
-            let count = usage::quota_stats(&self.frontend, root, counted, revision, deadline);
+            let count = usage::quota_stats(&self.accessor, root, counted, revision, deadline);
             node.record.value = Box::pin(count).await?.into();
             *shown = *at;
         }
         if let Request::GetAllChildrenNumber(_) = request {
             self.may(&node.znode, permission::READ)?;
-            let count = usage::count_below(&self.frontend, root, named(path)?, revision, deadline);
+            let count = usage::count_below(&self.accessor, root, named(path)?, revision, deadline);
             let count = Box::pin(count).await?;
             *shown = *at;
             return Ok(ZkResponse::Number(count.try_into().unwrap_or(i32::MAX)));
@@ -234,13 +234,13 @@ impl Client {
 
     /// Returns the tree's revision. The request reveals no znode, so it needs no permission on one.
     async fn sync(&self, point: ZkReadPoint, deadline: Instant) -> Result<u64, ZkFailure> {
-        self.frontend.allow(AuthAction::SignedIn, deadline).await?;
-        self.frontend.wait_for_rate_limit(None).await?;
+        self.accessor.allow(AuthAction::SignedIn, deadline).await?;
+        self.accessor.wait_for_rate_limit(None).await?;
         let seen = match point {
             ZkReadPoint::Latest(seen) => Revision(seen),
             ZkReadPoint::At(revision) => return Ok(revision),
         };
-        let (system, root) = (self.tree.lane.frontend(), &self.tree.root);
+        let (system, root) = (self.tree.lane.accessor(), &self.tree.root);
         let keys = (znode::key(root, b"/"), root.clone());
         let read = system.get_with_sibling(keys, ReadMode::Local, seen, deadline);
         Ok(read.await?.0.revision.0)
@@ -260,7 +260,7 @@ impl Client {
                 .iter()
                 .map(|read| self.charge_and_look(read, point, deadline));
             for step in try_join_all(looks).await? {
-                bytes += step.answer.as_ref().map_or(0, response_bytes);
+                bytes += step.response.as_ref().map_or(0, response_bytes);
                 found.push(step);
             }
             if bytes > MULTI_READ_BYTES_MAX {
@@ -276,7 +276,7 @@ impl Client {
             let mut looks = Vec::new();
             for step in steps {
                 // A step that has succeeded has passed the user's permissions, and counts once against the rate limit.
-                let client = if found[*step].answer.is_ok() {
+                let client = if found[*step].response.is_ok() {
                     &system
                 } else {
                     self
@@ -285,8 +285,8 @@ impl Client {
             }
             let repeated = try_join_all(looks).await?;
             for (step, again) in steps.iter().zip(repeated) {
-                bytes -= found[*step].answer.as_ref().map_or(0, response_bytes);
-                bytes += again.answer.as_ref().map_or(0, response_bytes);
+                bytes -= found[*step].response.as_ref().map_or(0, response_bytes);
+                bytes += again.response.as_ref().map_or(0, response_bytes);
                 found[*step] = again;
             }
             if bytes > MULTI_READ_BYTES_MAX {
@@ -296,8 +296,8 @@ impl Client {
         let done = reads.iter().zip(found).map(|(read, found)| {
             *at = (*at).min(found.at);
             *shown = (*shown).max(found.shown);
-            match found.answer {
-                Ok(answer) => MultiStepResult::Applied(read.kind(), answer),
+            match found.response {
+                Ok(response) => MultiStepResult::Applied(read.kind(), response),
                 Err(code) => MultiStepResult::Refused(code),
             }
         });
@@ -386,7 +386,7 @@ impl Client {
             None => {
                 let (mode, at_least) = self.source(point);
                 let read = self
-                    .frontend
+                    .accessor
                     .get_with_sibling((key, below), mode, at_least, deadline);
                 read.await?
             }
@@ -413,8 +413,8 @@ impl Client {
         revision: Revision,
         deadline: Instant,
     ) -> Result<(Read, Option<Record>), ZkFailure> {
-        let (system, at) = (self.tree.lane.frontend(), Some(revision));
-        let own = self.frontend.get_at(key, false, at, revision, deadline);
+        let (system, at) = (self.tree.lane.accessor(), Some(revision));
+        let own = self.accessor.get_at(key, false, at, revision, deadline);
         let directory = system.get_at(below, false, at, revision, deadline);
         let (own, directory) = try_join(own, directory).await?;
         Ok((Read { revision, ..own }, directory.record))
@@ -427,10 +427,10 @@ impl Client {
         point: ZkReadPoint,
         deadline: Instant,
     ) -> Result<(Vec<String>, u64), ZkFailure> {
-        let (system, root) = (self.tree.lane.frontend(), &self.tree.root);
-        let lease = self.frontend.lease(self.session.id, deadline).await?;
+        let (system, root) = (self.tree.lane.accessor(), &self.tree.root);
+        let lease = self.accessor.lease(self.session.id, deadline).await?;
         let before = system.highest();
-        let mut keys = self.frontend.lease_keys(&lease, deadline).await?;
+        let mut keys = self.accessor.lease_keys(&lease, deadline).await?;
         keys.retain(|key| {
             znode::path(root, key).is_some_and(|it| it.starts_with(prefix.as_bytes()))
         });

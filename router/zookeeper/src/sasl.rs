@@ -61,7 +61,7 @@ impl Client {
             },
             SaslState::Complete => (self.sasl_error(), "the SASL exchange is already complete"),
         };
-        self.frontend.reject_sign_in(&self.peer, None, reason).await;
+        self.accessor.reject_sign_in(&self.peer, None, reason).await;
         Ok(Err(code))
     }
 
@@ -78,11 +78,11 @@ impl Client {
                     "Kerberos (GSSAPI) is not supported: this binary was built without the `kerberos` feature"
                 }
             };
-            self.frontend.reject_sign_in(&self.peer, None, reason).await;
+            self.accessor.reject_sign_in(&self.peer, None, reason).await;
             return Ok(Err(Code::AuthFailed));
         };
-        let (frontend, state, token) = (&self.tree.frontend, exchange.clone(), token.to_vec());
-        let step = frontend.run_sasl_step(move || {
+        let (accessor, state, token) = (&self.tree.accessor, exchange.clone(), token.to_vec());
+        let step = accessor.run_sasl_step(move || {
             let mut state = state.lock().expect("the mutex is not poisoned");
             state.step(&token, options)
         });
@@ -94,15 +94,15 @@ impl Client {
             }
             Ok(Progress::Authenticated(name)) => {
                 // Without a user of that name, the identity serves only ACLs, and the client keeps the user that it has.
-                let user = frontend.sign_in_with_kerberos((&name, &self.peer), deadline);
-                let user = user.await?.unwrap_or_else(|| self.frontend.clone());
+                let user = accessor.sign_in_with_kerberos((&name, &self.peer), deadline);
+                let user = user.await?.unwrap_or_else(|| self.accessor.clone());
                 let mut client = self.with_identity(SASL, name, user);
                 client.sasl = SaslState::Complete;
                 Ok(Ok((client, ZkResponse::SaslToken(None))))
             }
             Err(reason) => {
                 let reason = format!("Kerberos: {reason}");
-                frontend.reject_sign_in(&self.peer, None, &reason).await;
+                accessor.reject_sign_in(&self.peer, None, &reason).await;
                 Ok(Err(self.sasl_error()))
             }
         }
@@ -123,12 +123,12 @@ impl Client {
     ) -> Result<AuthResult, ZkFailure> {
         let user = response.user();
         let verify = move |credential: &[u8]| response.verify(credential);
-        let frontend = &self.tree.frontend;
-        let signed_in = frontend.sign_in_with_sasl((&user, &self.peer), verify, deadline);
-        let Some(SaslSignIn { frontend, token }) = signed_in.await? else {
+        let accessor = &self.tree.accessor;
+        let signed_in = accessor.sign_in_with_sasl((&user, &self.peer), verify, deadline);
+        let Some(SaslSignIn { accessor, token }) = signed_in.await? else {
             return Ok(Err(self.sasl_error()));
         };
-        let mut client = self.with_identity(SASL, user, frontend);
+        let mut client = self.with_identity(SASL, user, accessor);
         client.sasl = SaslState::Complete;
         Ok(Ok((client, ZkResponse::SaslToken(Some(token)))))
     }

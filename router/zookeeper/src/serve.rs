@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{Frontend, Peer};
+use caucus_access::{Accessor, Peer};
 use caucus_tls::{ClientAcceptor, Stream};
 use futures::future::BoxFuture;
 use metrics::Gauge;
@@ -60,9 +60,9 @@ pub struct Options {
 pub struct Server(Arc<ZnodeTree>);
 
 impl Server {
-    /// Creates a server. `frontend` is the node's anonymous handle.
-    pub fn new(frontend: Frontend, options: Options) -> Server {
-        Server(Arc::new(ZnodeTree::new(frontend, options)))
+    /// Creates a server. `accessor` is the node's anonymous handle.
+    pub fn new(accessor: Accessor, options: Options) -> Server {
+        Server(Arc::new(ZnodeTree::new(accessor, options)))
     }
 
     /// The server's settings.
@@ -92,8 +92,8 @@ impl Server {
     ) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let tree = &self.0;
-            let visitor = tree.frontend.admit(&Default::default(), &peer).await;
-            let visitor = visitor.unwrap_or_else(|| tree.frontend.clone());
+            let visitor = tree.accessor.admit(&Default::default(), &peer).await;
+            let visitor = visitor.unwrap_or_else(|| tree.accessor.clone());
             connection::serve_client(stream, peer, visitor, tree, (GREETING_MAX, cut)).await;
         })
     }

@@ -53,14 +53,14 @@ impl ZnodeTree {
         session_timeout: Duration,
         deadline: Instant,
     ) -> Result<ZkSession, ZkFailure> {
-        let frontend = self.frontend.as_system();
+        let accessor = self.accessor.as_system();
         let mut secret = [0; SECRET_BYTES];
         aws_lc_rs::rand::fill(&mut secret).map_err(|_| {
             ZkFailure::Disconnect("failed to generate a session password".to_owned())
         })?;
         let secret = Bytes::copy_from_slice(&secret);
         loop {
-            let id = frontend.draw_for_key(&self.root, None, deadline).await?;
+            let id = accessor.draw_for_key(&self.root, None, deadline).await?;
             let (ttl, renewed) = (session_timeout + MARGIN, Instant::now());
             let grant = LeaseStep {
                 ttl_s: ttl.as_secs(),
@@ -68,7 +68,7 @@ impl ZnodeTree {
                 ..lease_step(LeaseStepKind::Grant, id)
             };
             let txn = TxnBuilder::new().lease(grant).build();
-            let transacted = frontend.txn(txn, None, deadline).await;
+            let transacted = accessor.txn(txn, None, deadline).await;
             let done = transacted.or_else(Transacted::revision_only)?.done;
             match done.problem.map(|problem| problem.kind()) {
                 None => {
@@ -114,7 +114,7 @@ impl ZnodeTree {
             .attach_lease(id, self.bound_secret(&secret), deadline)
             .await?;
         // A lease of an earlier release may hold the password itself, and only its vnode identifies its tree.
-        let map = self.frontend.map();
+        let map = self.accessor.map();
         let is_here = map.is_none_or(|map| map.ring().lease_vnode(id) == map.vnode(&self.root));
         if attached.is_none() && is_here {
             attached = self.attach_lease(id, secret.clone(), deadline).await?;
@@ -123,8 +123,8 @@ impl ZnodeTree {
             return Ok(None);
         };
         // The lease is renewed only after the password was verified.
-        let (frontend, renewed) = (self.frontend.as_system(), Instant::now());
-        match frontend.keep_alive(id, deadline).await {
+        let (accessor, renewed) = (self.accessor.as_system(), Instant::now());
+        match accessor.keep_alive(id, deadline).await {
             Ok(ttl) => Ok(Some(ZkSession {
                 id,
                 attach,
@@ -145,13 +145,13 @@ impl ZnodeTree {
         secret: Bytes,
         deadline: Instant,
     ) -> Result<Option<u64>, ZkFailure> {
-        let frontend = self.frontend.as_system();
+        let accessor = self.accessor.as_system();
         let attach = LeaseStep {
             secret,
             ..lease_step(LeaseStepKind::Attach, id)
         };
         let txn = TxnBuilder::new().lease(attach).build();
-        let transacted = frontend.txn(txn, None, deadline).await;
+        let transacted = accessor.txn(txn, None, deadline).await;
         let done = transacted.or_else(Transacted::revision_only)?.done;
         match done.problem.map(|problem| problem.kind()) {
             None => Ok(Some(done.revision)),

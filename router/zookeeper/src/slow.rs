@@ -39,7 +39,7 @@ impl RunningZkBatch {
             first_kind,
             requests: batch.requests().len(),
             begun,
-            trace: client.frontend.begin_trace(begun),
+            trace: client.accessor.begin_trace(begun),
             work: client.clone().run(batch, seen),
             client,
         }
@@ -53,7 +53,7 @@ impl RunningZkBatch {
             None => work.await,
         };
         let took = self.begun.elapsed();
-        if self.client.frontend.is_slow(took) {
+        if self.client.accessor.is_slow(took) {
             self.record(&finished, took);
         }
         if finished.1.as_ref().is_err_and(ZkFailure::is_server_error) {
@@ -75,7 +75,8 @@ impl RunningZkBatch {
     fn record(&self, (batch, result): &FinishedZkBatch, took: Duration) {
         let requests = batch.requests();
         let key = |path: &str| znode::key(&self.client.tree.root, path.as_bytes()).into();
-        let code = |result: &ZkBatchResult| result.replies.first()?.answer.as_ref().err().copied();
+        let code =
+            |result: &ZkBatchResult| result.replies.first()?.response.as_ref().err().copied();
         self.submit(took, false, || SlowRequest {
             operation: Request::name(self.first_kind).to_owned(),
             result: match result {
@@ -113,8 +114,8 @@ impl RunningZkBatch {
             is_cancelled,
             trace: self.trace.as_deref(),
         };
-        let frontend = &self.client.frontend;
-        frontend.record_slow(ClientProtocol::ZooKeeper, timing, describe);
+        let accessor = &self.client.accessor;
+        accessor.record_slow(ClientProtocol::ZooKeeper, timing, describe);
     }
 }
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{AdmissionGate, Frontend};
+use caucus_access::{Accessor, AdmissionGate};
 use caucus_api::shard::{ZnodeStep, Znodes, ZnodesDone};
 use caucus_api::txn::TxnBuilder;
-use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer, ZnodeRefusal, ZnodeStepKind, znode};
+use caucus_api::{ProblemKind, TxnOp, TxnOpResponse, ZnodeRefusal, ZnodeStepKind, znode};
 use caucus_ring::Revision;
 use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_zookeeper_wire::Code;
@@ -27,7 +27,7 @@ const DIVIDED: Code = Code::Unimplemented;
 /// A znode tree, as served by this node.
 pub(super) struct ZnodeTree {
     /// The node's own frontend, which is not bound to a client.
-    pub(super) frontend: Frontend,
+    pub(super) accessor: Accessor,
     pub(super) gate: AdmissionGate,
     pub(super) options: Options,
     /// The prefix of all keys of the tree.
@@ -42,13 +42,13 @@ pub(super) struct ZnodeTree {
 }
 
 impl ZnodeTree {
-    pub(super) fn new(frontend: Frontend, options: Options) -> ZnodeTree {
+    pub(super) fn new(accessor: Accessor, options: Options) -> ZnodeTree {
         let root = znode::root(&options.tree);
         ZnodeTree {
-            lane: Arc::new(TreeWatch::new(&frontend, root.clone())),
+            lane: Arc::new(TreeWatch::new(&accessor, root.clone())),
             root,
-            gate: frontend.extension::<AdmissionGate>().clone(),
-            frontend,
+            gate: accessor.extension::<AdmissionGate>().clone(),
+            accessor,
             options,
             sessions: Sessions::default(),
             meters: Meters::default(),
@@ -65,12 +65,12 @@ impl ZnodeTree {
     }
 
     pub(super) fn now_ms(&self) -> u64 {
-        (self.frontend.options().unix_ms)()
+        (self.accessor.options().unix_ms)()
     }
 
     /// Returns the deadline for an operation of a session with the timeout `session_timeout`.
     pub(super) fn deadline(&self, session_timeout: Duration) -> Instant {
-        Instant::now() + session_timeout.min(self.frontend.options().timeout_max)
+        Instant::now() + session_timeout.min(self.accessor.options().timeout_max)
     }
 
     /// Limits a client's zxid to the granted revisions. A read trusts its minimum revision, which then becomes the
@@ -80,24 +80,24 @@ impl ZnodeTree {
         zxid: u64,
         deadline: Instant,
     ) -> Result<u64, caucus_router::Error> {
-        if zxid <= self.frontend.highest().0 {
+        if zxid <= self.accessor.highest().0 {
             return Ok(zxid);
         }
-        Ok(zxid.min(self.frontend.granted(deadline).await?.0))
+        Ok(zxid.min(self.accessor.granted(deadline).await?.0))
     }
 
     /// Fails at once on a node without a cluster map, so that a client tries another node.
     pub(super) fn check_map(&self) -> Result<(), ZkFailure> {
         let no_map = || ZkFailure::Disconnect("the node has no cluster map yet".to_owned());
-        self.frontend.map().map(drop).ok_or_else(no_map)
+        self.accessor.map().map(drop).ok_or_else(no_map)
     }
 
     /// Creates the built-in znodes if they are missing, and returns a revision at which they exist.
     pub(super) async fn found(&self, deadline: Instant) -> Result<u64, ZkFailure> {
         self.check_map()?;
         let top = znode::key(&self.root, b"/");
-        let frontend = self.frontend.as_system();
-        let there = frontend.get(top, true, Revision(0), deadline).await?;
+        let accessor = self.accessor.as_system();
+        let there = accessor.get(top, true, Revision(0), deadline).await?;
         if there.record.is_some() {
             return Ok(there.revision.0);
         }
@@ -106,7 +106,7 @@ impl ZnodeTree {
             ..ZnodeStep::default()
         };
         let operation = self.as_superuser(vec![step]);
-        let done = write(&self.frontend.as_system(), vec![operation], deadline).await;
+        let done = write(&self.accessor.as_system(), vec![operation], deadline).await;
         let done = done.map_err(|failure| match failure == ZkFailure::Code(DIVIDED) {
             true => ZkFailure::Disconnect("a routing rule divides the tree".to_owned()),
             false => failure,
@@ -137,7 +137,7 @@ impl ZnodeTree {
 
 /// Executes the units in order, in one log entry, and returns the revision and the result of each.
 pub(super) async fn write(
-    frontend: &Frontend,
+    accessor: &Accessor,
     units: Vec<Znodes>,
     deadline: Instant,
 ) -> Result<Vec<(u64, ZnodesDone)>, ZkFailure> {
@@ -152,7 +152,7 @@ pub(super) async fn write(
             ..unit
         }));
     }
-    let done = frontend.txn(txn.build(), None, deadline).await?.done;
+    let done = accessor.txn(txn.build(), None, deadline).await?.done;
     if let Some(problem) = &done.problem {
         let why = format!("the transaction failed: {:?}", problem.kind());
         return Err(match problem.kind() {
@@ -164,16 +164,16 @@ pub(super) async fn write(
             _ => ZkFailure::Disconnect(why),
         });
     }
-    let answers = (done.revision..).zip(done.answers);
-    let answers = answers.map(|(revision, answer)| match answer.answer {
+    let responses = (done.revision..).zip(done.responses);
+    let responses = responses.map(|(revision, response)| match response.response {
         // A refusal of a later release would otherwise read as `None`, which is a success.
-        Some(TxnOpAnswer::Znodes(done)) if ZnodeRefusal::try_from(done.refusal).is_ok() => {
+        Some(TxnOpResponse::Znodes(done)) if ZnodeRefusal::try_from(done.refusal).is_ok() => {
             Some((revision, done))
         }
         _ => None,
     });
-    match answers.collect::<Option<Vec<_>>>() {
-        Some(answers) if answers.len() == count => Ok(answers),
+    match responses.collect::<Option<Vec<_>>>() {
+        Some(responses) if responses.len() == count => Ok(responses),
         _ => Err(ZkFailure::Disconnect(
             "unexpected response to a write".to_owned(),
         )),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::Item;
@@ -57,24 +57,24 @@ pub(super) struct SizeCache {
 impl SizeCache {
     /// Returns the size of a tree, or `None` if the scan fails. A scan that outlasts the caller's wait continues in the
     /// background, and the caller gets the previous size if there is one.
-    pub(super) async fn get(&self, frontend: Frontend, root: Bytes) -> Option<Arc<SubtreeSize>> {
+    pub(super) async fn get(&self, accessor: Accessor, root: Bytes) -> Option<Arc<SubtreeSize>> {
         let previous = self.last.borrow().clone().map(|(size, _)| size);
         let wait = match previous {
             Some(_) => REFRESH_WAIT,
             None => FIRST_WAIT,
         };
-        let current = timeout(wait, self.clone().refresh(frontend, root)).await;
+        let current = timeout(wait, self.clone().refresh(accessor, root)).await;
         current.unwrap_or(previous)
     }
 
-    async fn refresh(self, frontend: Frontend, root: Bytes) -> Option<Arc<SubtreeSize>> {
+    async fn refresh(self, accessor: Accessor, root: Bytes) -> Option<Arc<SubtreeSize>> {
         let guard = self.scanning.clone().lock_owned().await;
         let (begun, last) = (Instant::now(), self.last.borrow().clone());
         if let Some((size, _)) = last.filter(|(_, until)| begun < *until) {
             return Some(size);
         }
         let scan = tokio::spawn(async move {
-            let size = measure(&frontend, &root, "/", None, begun + SCAN_TIMEOUT).await;
+            let size = measure(&accessor, &root, "/", None, begun + SCAN_TIMEOUT).await;
             let size = size.inspect_err(|error| BackgroundTask::Usage.retries(error));
             let (size, took) = (Arc::new(size.ok()?), begun.elapsed());
             let reuse = reuse_time(size.znodes, took);
@@ -108,7 +108,7 @@ fn descendants(root: &Bytes, path: &str, revision: Option<Revision>) -> Listing 
 
 /// Returns the number of a znode's descendants.
 pub(super) async fn count_below(
-    frontend: &Frontend,
+    accessor: &Accessor,
     root: &Bytes,
     path: &str,
     at: Revision,
@@ -120,13 +120,13 @@ pub(super) async fn count_below(
         count += u64::from(is_znode && item.key != top);
     };
     let listing = descendants(root, path, Some(at));
-    frontend.scan(listing, deadline, visit).await?;
+    accessor.scan(listing, deadline, visit).await?;
     Ok(count)
 }
 
 /// Measures the descendants of a znode without transferring their data.
 async fn measure(
-    frontend: &Frontend,
+    accessor: &Accessor,
     root: &Bytes,
     path: &str,
     at: Option<Revision>,
@@ -150,13 +150,13 @@ async fn measure(
         }
     };
     let listing = descendants(root, path, at);
-    let revision = frontend.scan(listing, deadline, visit).await?;
+    let revision = accessor.scan(listing, deadline, visit).await?;
     let totals = Listing {
         count_only: true,
         ..descendants(root, path, Some(revision))
     };
     // The total covers keys and values, and only znodes have values.
-    let totals = frontend.list(&totals, Revision(0), deadline).await?;
+    let totals = accessor.list(&totals, Revision(0), deadline).await?;
     size.data_bytes = totals.bytes.saturating_sub(key_bytes);
     Ok(size)
 }
@@ -170,17 +170,17 @@ pub(super) fn quota_subject(path: &str) -> Option<&str> {
 
 /// Returns the data of a quota's statistics znode: the number of znodes at and below `path`, and the size of their data.
 pub(super) async fn quota_stats(
-    frontend: &Frontend,
+    accessor: &Accessor,
     root: &Bytes,
     path: &str,
     at: Revision,
     deadline: Instant,
 ) -> Result<String, Error> {
     let key = znode::key(root, path.as_bytes());
-    let own = frontend
+    let own = accessor
         .get_at(key, false, Some(at), Revision(0), deadline)
         .await?;
-    let below = measure(frontend, root, path, Some(at), deadline).await?;
+    let below = measure(accessor, root, path, Some(at), deadline).await?;
     let count = below.znodes + u64::from(own.record.is_some());
     let bytes = below.data_bytes + own.record.map_or(0, |record| record.value.len() as u64);
     Ok(format!("count={count},bytes={bytes}"))

@@ -63,7 +63,7 @@ impl Client {
     /// Returns whether the rate limit admits a write. A deletion may release a lock.
     fn charge_write(&self, request: &Request) -> bool {
         let upkeep = matches!(request, Request::Delete(_)).then_some(Upkeep::Release);
-        self.frontend.charge_request(upkeep, true).is_ok()
+        self.accessor.charge_request(upkeep, true).is_ok()
     }
 
     /// Executes writes in one log entry. If the batch is rejected as a whole, retries each write separately.
@@ -111,15 +111,15 @@ impl Client {
         let mut done = done.into_iter();
         let mut replies = Vec::with_capacity(requests.len());
         for (requests, unit) in requests.iter().zip(&units) {
-            let (shown, answer) = match unit.as_ref().map(|steps| (steps, done.next())) {
+            let (shown, response) = match unit.as_ref().map(|steps| (steps, done.next())) {
                 // A rejection reflects the state at its revision too.
                 Ok((steps, Some((revision, done)))) => {
-                    (revision, answer(&requests.request, steps, done)?)
+                    (revision, respond(&requests.request, steps, done)?)
                 }
                 Ok((_, None)) => (0, Err(Code::SystemError)),
                 Err(code) => (0, Err(*code)),
             };
-            let reply = PendingZkReply::new(requests, answer);
+            let reply = PendingZkReply::new(requests, response);
             replies.push(PendingZkReply { shown, ..reply });
         }
         Ok(replies.into_iter().collect())
@@ -142,7 +142,7 @@ impl Client {
             steps: steps.iter().map(or_empty).collect(),
             ..Znodes::default()
         });
-        let done = write(&self.frontend, sent.collect(), deadline).await;
+        let done = write(&self.accessor, sent.collect(), deadline).await;
         done.map_err(ZkFailure::of_client_write)
     }
 
@@ -287,7 +287,7 @@ fn step(kind: ZnodeStepKind, path: &str, version: i32) -> ZnodeStep {
 }
 
 /// Builds the response to a write request.
-fn answer(
+fn respond(
     request: &Request,
     steps: &[ValidatedZnodeStep],
     done: ZnodesDone,
@@ -306,7 +306,7 @@ fn answer(
     let Request::Multi(body) = request else {
         let done = done.done.into_iter().next();
         return Ok(match code {
-            Code::Ok => Ok(answer_of_step(request, done.unwrap_or_default())),
+            Code::Ok => Ok(response_of_step(request, done.unwrap_or_default())),
             code => Err(code),
         });
     };
@@ -314,7 +314,7 @@ fn answer(
         return Ok(Err(code));
     }
     // A failed step does not fail the `multi` request itself.
-    let answers = body.iter().enumerate().map(|(at, step)| {
+    let responses = body.iter().enumerate().map(|(at, step)| {
         if code != Code::Ok {
             return MultiStepResult::Refused(match at.cmp(&(done.refused as usize)) {
                 std::cmp::Ordering::Less => Code::Ok,
@@ -327,12 +327,12 @@ fn answer(
             operation::CREATE_CONTAINER | operation::CREATE_TTL => operation::CREATE2,
             kind => kind,
         };
-        MultiStepResult::Applied(kind, answer_of_step(step, did))
+        MultiStepResult::Applied(kind, response_of_step(step, did))
     });
-    Ok(Ok(ZkResponse::Multi(answers.collect())))
+    Ok(Ok(ZkResponse::Multi(responses.collect())))
 }
 
-fn answer_of_step(request: &Request, done: ZnodeDone) -> ZkResponse {
+fn response_of_step(request: &Request, done: ZnodeDone) -> ZkResponse {
     let path = || String::from_utf8_lossy(&done.path).into_owned();
     if let Request::Create(_) = request {
         return ZkResponse::Path(path());

@@ -20,7 +20,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed("caucus.shard.Record.znode")
         .boxed("caucus.shard.Record.directory")
         .boxed("caucus.shard.Directory.journal")
-        .boxed("caucus.shard.Followed.hold")
+        .boxed("caucus.shard.Followed.undecided")
         .boxed("caucus.shard.Found.beside")
         .boxed("caucus.shard.Listed.beside")
         .compile_fds(files)?;

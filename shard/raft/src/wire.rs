@@ -137,7 +137,7 @@ pub(crate) struct ReadIndexResponse {
 
 /// Whether a replica has no entry except the initial membership.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct BlankAnswer {
+pub(crate) struct BlankResponse {
     #[prost(bool, tag = "1")]
     pub(crate) is_blank: bool,
 }

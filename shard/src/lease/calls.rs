@@ -56,14 +56,14 @@ impl Lessor {
         let this = self.clone();
         tokio::spawn(async move {
             let _permit = permit;
-            let answer = this.answer(call, no_op_mode, rules_version, arrived, deadline);
-            let answered = timeout_at(deadline, answer).await;
+            let response = this.respond(call, no_op_mode, rules_version, arrived, deadline);
+            let answered = timeout_at(deadline, response).await;
             let late = Err(Failure::Deadline { unknown: true });
             let body = match answered.unwrap_or(late) {
                 Ok(body) => body,
                 Err(failure) => ReplyBody::Error(failure.into()),
             };
-            caller.answer(body, this.replica.published.view().highest);
+            caller.respond(body, this.replica.published.view().highest);
         });
     }
 
@@ -148,7 +148,7 @@ impl Lessor {
         }
     }
 
-    async fn answer(
+    async fn respond(
         self: &Arc<Self>,
         call: Call,
         no_op_mode: NoOpMode,
@@ -165,7 +165,7 @@ impl Lessor {
         self.await_turn(&call, deadline).await?;
         // Check again: the leases may have moved before the confirmation.
         self.check(&call, rules_version)?;
-        let (answer, request) = match &call {
+        let (response, request) = match &call {
             // The store that this cluster follows would not honor the keepalive.
             Call::KeepAlive(_) if self.replica.published.view().is_following => {
                 return Err(following());
@@ -198,10 +198,10 @@ impl Lessor {
             }
         };
         // A missing lease may have moved in the meantime and still be alive.
-        if matches!(&answer, ReplyBody::Leases(found) if found.leases.len() < request) {
+        if matches!(&response, ReplyBody::Leases(found) if found.leases.len() < request) {
             self.check(&call, rules_version)?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Lets other tasks run between two listings, and drops an expired request. A late keepalive still saves its lease.

@@ -143,9 +143,9 @@ impl MoveReceiver {
         let leadership = self.replica.group.leadership();
         (content.time_ms, _) = self.replica.idempotency_time(leadership.term);
         let content = CommandBody::Content(content);
-        let answer = self.replica.begin(leadership.term, content).await?;
+        let response = self.replica.begin(leadership.term, content).await?;
         self.parts.pass(sender, part);
-        let taken_in = stepped(answer.await?.take());
+        let taken_in = stepped(response.await?.take());
         let until = Instant::now() + WAIT_MAX;
         while !is_urgent && self.replica.group.behind() > BEHIND_MAX && Instant::now() < until {
             sleep(POLL_INTERVAL).await;

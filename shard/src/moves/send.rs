@@ -289,10 +289,10 @@ impl<'a> Sender<'a> {
             resumes,
         };
         loop {
-            let answer = self.call_leader(Call::Adopt(adopt.clone())).await?;
-            if answer.result() == Stepped::Done {
+            let response = self.call_leader(Call::Adopt(adopt.clone())).await?;
+            if response.result() == Stepped::Done {
                 planted::at(planted::MOVE_ADOPTED);
-                return Ok(answer.checkpoint);
+                return Ok(response.checkpoint);
             }
         }
     }
@@ -533,8 +533,8 @@ impl<'a> Sender<'a> {
         let call = Call::Content(content);
         self.sent.spawn(async move {
             let begun = Instant::now();
-            let answer = call_leader(&txns, to, call).await;
-            (answer, begun.elapsed())
+            let response = call_leader(&txns, to, call).await;
+            (response, begun.elapsed())
         });
         self.mover.replica.meters.moved_bytes.increment(bytes);
         self.mover.replica.move_progress().bytes += bytes;
@@ -547,14 +547,15 @@ impl<'a> Sender<'a> {
         while self.sent.len() > left
             && let Some(answered) = self.sent.join_next().await
         {
-            let (answer, took) = answered.map_err(|error| Failure::Internal(error.to_string()))?;
-            let answer = answer?;
+            let (response, took) =
+                answered.map_err(|error| Failure::Internal(error.to_string()))?;
+            let response = response?;
             let here = self.mover.replica.throttle.pause_after(took, Urgency::Low);
             if let Some(pace) = &mut self.pace {
-                let there = Duration::from_millis(answer.pause_ms.into());
+                let there = Duration::from_millis(response.pause_ms.into());
                 pace.note(took, here.max(there));
             }
-            match answer.result() {
+            match response.result() {
                 Stepped::Done => {}
                 Stepped::More | Stepped::Refused => return Err(Failure::Conflict),
             }
@@ -565,10 +566,10 @@ impl<'a> Sender<'a> {
     /// Sends a step to the destination. For any step except Take, `Refused` means that another sender drives the move.
     async fn call_leader(&self, call: Call) -> Result<MoveStepped, Failure> {
         let is_take = matches!(call, Call::Take(_));
-        let answer = call_leader(&self.mover.txns, self.known.to.0, call).await?;
-        match answer.result() {
+        let response = call_leader(&self.mover.txns, self.known.to.0, call).await?;
+        match response.result() {
             Stepped::Refused if !is_take => Err(Failure::Conflict),
-            Stepped::Refused | Stepped::Done | Stepped::More => Ok(answer),
+            Stepped::Refused | Stepped::Done | Stepped::More => Ok(response),
         }
     }
 }

@@ -75,18 +75,18 @@ impl ReplicaHandle {
             return caller.fail(failure);
         }
         let keys_max = options.idempotency_keys_max;
-        if checked.is_named
+        if checked.has_idempotency_key
             && let Err(failure) = idempotency::admit(&self.replica, &write, keys_max)
         {
             return caller.fail(failure);
         }
         let may_skip = no_op_mode == NoOpMode::Skip;
         if (may_skip || checked.is_guess) && changes_nothing(group.id(), &view, &write) {
-            return caller.answer(ReplyBody::Skipped(Unit {}), 0);
+            return caller.respond(ReplyBody::Skipped(Unit {}), 0);
         }
         let at_least = caller.at_least;
         let is_own = matches!(write.action, Some(WriteAction::Own(_)));
-        let is_tracked = checked.step.is_none() && !checked.is_named && !is_own;
+        let is_tracked = checked.step.is_none() && !checked.has_idempotency_key && !is_own;
         let job = WriteJob {
             caller,
             keys: checked.keys,
@@ -191,7 +191,7 @@ impl ReplicaHandle {
             term: hashed.term,
             hash: Bytes::copy_from_slice(&hashed.hash.to_le_bytes()),
         });
-        caller.answer_as_of(view.highest, None, body);
+        caller.respond_as_of(view.highest, None, body);
     }
 }
 

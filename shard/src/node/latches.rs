@@ -13,12 +13,12 @@ use crate::caller::Caller;
 pub(super) fn serve(table: &Arc<LatchTable>, call: LatchCall, caller: Caller) {
     let is_granted = table.apply(&call, Instant::now().into_std());
     if is_granted || call.step() != LatchStep::Wait {
-        return caller.answer(ReplyBody::Latched(is_granted), 0);
+        return caller.respond(ReplyBody::Latched(is_granted), 0);
     }
     let table = table.clone();
     tokio::spawn(async move {
         let granted = timeout(RENEWAL_INTERVAL, table.granted(&call)).await;
-        caller.answer(ReplyBody::Latched(granted.is_ok()), 0);
+        caller.respond(ReplyBody::Latched(granted.is_ok()), 0);
     });
 }
 

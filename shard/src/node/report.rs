@@ -63,7 +63,7 @@ impl Shard {
         let replicas = self.replicas();
         replicas
             .get(&group)
-            .map_or(0, |it| it.replica.published.view().names.count)
+            .map_or(0, |it| it.replica.published.view().idempotency.count)
     }
 
     /// Returns the explicit limit on idempotency records.
@@ -72,11 +72,11 @@ impl Shard {
         let threshold = (keys_max * IdempotencyLimit::NEARLY_FULL_PERCENT).div_ceil(100);
         let replicas = self.replicas();
         let nearly_full = replicas.values().map(|it| &it.replica).filter(|replica| {
-            let names = replica.published.view().names;
+            let idempotency = replica.published.view().idempotency;
             // A limit of 0 disables idempotency keys deliberately.
             keys_max > 0
                 && replica.group.leadership().here
-                && (names.count - names.copies) as u64 >= threshold
+                && (idempotency.count - idempotency.copies) as u64 >= threshold
         });
         Some(IdempotencyLimit {
             keys_max,

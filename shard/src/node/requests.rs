@@ -26,7 +26,7 @@ pub(crate) struct ValidatedWrite {
     pub(crate) step: Option<Step>,
     pub(crate) session: u64,
     /// Whether this group stores the write's idempotency key, which a participant never does.
-    pub(crate) is_named: bool,
+    pub(crate) has_idempotency_key: bool,
     /// Whether the write is a transaction that writes in no branch.
     pub(crate) reads_only: bool,
     /// Whether the write is skipped if it appears to be a no-op.
@@ -74,12 +74,12 @@ pub(crate) fn check_write(encoded: &Bytes, space: SpaceState) -> Result<Validate
             return Err(invalid("unknown write action"));
         }
     };
-    let is_named = write.fingerprint != 0 && matches!(step, None | Some(Step::Drive));
+    let has_idempotency_key = write.fingerprint != 0 && matches!(step, None | Some(Step::Drive));
     Ok(ValidatedWrite {
         keys,
         step,
         session: id.session,
-        is_named,
+        has_idempotency_key,
         reads_only: reads_only(&write),
         is_guess: matches!(&write.action, Some(WriteAction::Prepare(prepare)) if prepare.guess),
         write,
@@ -238,7 +238,9 @@ mod tests {
                 ..Write::default()
             };
             let encoded = Bytes::from(write.encode_to_vec());
-            check_write(&encoded, SpaceState::Ok).unwrap().is_named
+            check_write(&encoded, SpaceState::Ok)
+                .unwrap()
+                .has_idempotency_key
         };
         assert!(needs_room(WriteAction::Put(Put::default())));
         assert!(!needs_room(WriteAction::Abort(Abort { attempt: 1 })));

@@ -30,7 +30,7 @@ pub struct Server {
 /// The state of one link.
 struct LinkSession {
     link: Arc<Link>,
-    answers: mpsc::Sender<Reply>,
+    responses: mpsc::Sender<Reply>,
     /// The in-flight scans by call id. Removing an entry cancels the scan. `None` marks a scan that is being submitted.
     scans: Mutex<HashMap<u64, Option<ScanGuard>>>,
 }
@@ -38,14 +38,14 @@ struct LinkSession {
 impl LinkSession {
     fn submit(self: Arc<Self>, groups: &dyn Groups, request: Request) {
         if !request.is_cancellable() {
-            return groups.submit(request, Box::new(move |reply| self.answer(reply)));
+            return groups.submit(request, Box::new(move |reply| self.respond(reply)));
         }
         let (call, this) = (request.call, self.clone());
         // The reply can arrive before the guard is returned.
         self.scans().insert(call, None);
         let reply_to = Box::new(move |reply| {
             this.scans().remove(&call);
-            this.answer(reply);
+            this.respond(reply);
         });
         let guard = groups.submit_scan(request, reply_to);
         if let Some(open) = self.scans().get_mut(&call) {
@@ -53,8 +53,8 @@ impl LinkSession {
         }
     }
 
-    fn answer(&self, reply: Reply) {
-        if self.answers.try_send(reply).is_err() {
+    fn respond(&self, reply: Reply) {
+        if self.responses.try_send(reply).is_err() {
             // The peer is not reading its replies. It will retry on a new link.
             self.link.close();
         }
@@ -79,17 +79,17 @@ impl Server {
         if let Some(session) = all.get(&link.id()) {
             return session.clone();
         }
-        all.retain(|_, session| !session.answers.is_closed());
-        let (answers, queue) = mpsc::channel(QUEUE_REPLIES_MAX);
+        all.retain(|_, session| !session.responses.is_closed());
+        let (responses, queue) = mpsc::channel(QUEUE_REPLIES_MAX);
         let session = Arc::new(LinkSession {
             link: link.clone(),
-            answers,
+            responses,
             scans: Mutex::default(),
         });
         all.insert(link.id(), session.clone());
         let (link, ending) = (link.clone(), Arc::downgrade(&session));
         tokio::spawn(async move {
-            send_answers(link, queue).await;
+            send_responses(link, queue).await;
             if let Some(session) = ending.upgrade() {
                 session.scans().clear();
             }
@@ -121,7 +121,7 @@ impl Handler for Server {
     }
 }
 
-async fn send_answers(link: Arc<Link>, mut queue: mpsc::Receiver<Reply>) {
+async fn send_responses(link: Arc<Link>, mut queue: mpsc::Receiver<Reply>) {
     let mut ready = Vec::new();
     let mut gone = std::pin::pin!(link.gone());
     loop {
@@ -158,7 +158,7 @@ fn take_frame(ready: &mut Vec<Reply>) -> Vec<Reply> {
         let mut own = reply.encoded_len();
         if own > ANSWER_BYTES_MAX {
             // Otherwise the peer would close the link, retry on a new one, and get the same reply.
-            *reply = without_answers(reply);
+            *reply = without_responses(reply);
             own = reply.encoded_len();
         }
         bytes += own;
@@ -172,7 +172,7 @@ fn take_frame(ready: &mut Vec<Reply>) -> Vec<Reply> {
 }
 
 /// Builds the substitute for an oversized reply.
-fn without_answers(reply: &Reply) -> Reply {
+fn without_responses(reply: &Reply) -> Reply {
     let body = match &reply.body {
         // The transaction was executed, so it must not be reported as failed.
         Some(ReplyBody::Txn(done)) if done.problem.is_none() => ReplyBody::Txn(TxnDone {

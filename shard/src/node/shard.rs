@@ -567,7 +567,7 @@ impl Shard {
     ) {
         self.spawn(async move {
             match response.await {
-                Ok(body) => caller.answer(body, 0),
+                Ok(body) => caller.respond(body, 0),
                 Err(failure) => caller.fail(failure),
             }
         });

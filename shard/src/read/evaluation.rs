@@ -75,15 +75,15 @@ fn evaluate_on(
 }
 
 fn respond(tree: &Txn, request: &Evaluate, view: &mut View<'_>) -> Result<ReplyBody, Failure> {
-    if !request.answers {
+    if !request.responses {
         let part = survey(tree, view).map_err(engine_failure)?;
         return Ok(ReplyBody::Prepared(part));
     }
-    match txn::answer(tree, &request.path, view) {
-        Ok(answers) => Ok(ReplyBody::Txn(TxnDone {
+    match txn::respond(tree, &request.path, view) {
+        Ok(responses) => Ok(ReplyBody::Txn(TxnDone {
             revision: request.revision,
             path: request.path.clone(),
-            answers,
+            responses,
             ..TxnDone::default()
         })),
         Err(ExecError::Engine(error)) => Err(engine_failure(error)),

@@ -220,7 +220,7 @@ pub(crate) async fn read_index(
     if position.index > request.applied {
         replica.group.announce_commit(position.index);
     }
-    caller.answer_at(Some(position), ReplyBody::Outcome(Outcome::default()), 0);
+    caller.respond_at(Some(position), ReplyBody::Outcome(Outcome::default()), 0);
 }
 
 async fn confirm(replica: &LocalReplica, request: &ReadIndex) -> Result<(), Failure> {

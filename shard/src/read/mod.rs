@@ -282,7 +282,7 @@ impl Reads {
                 self.replica.meters.read.increment(1);
                 job.charge(&body);
                 let revision = pinned.unwrap_or(view.highest).max(revision);
-                job.caller.answer_at(position, body, revision);
+                job.caller.respond_at(position, body, revision);
             }
             Some(Err(failure)) => self.fail(job, failure),
         }

@@ -38,7 +38,7 @@ impl Reads {
     pub(crate) fn unconfirmed(self: &Arc<Self>, mut job: ReadJob) {
         let is_known = job.what.at().is_none_or(|at| self.has_all_to(at));
         if is_known && job.class == Class::Inline {
-            let Some(long) = self.answer_unconfirmed(job) else {
+            let Some(long) = self.respond_unconfirmed(job) else {
                 return;
             };
             job = long;
@@ -59,9 +59,9 @@ impl Reads {
             // A listing that exceeds its budget is admitted again.
             while let Some(admitted) = this.admit(job).await {
                 let this = this.clone();
-                let answer = move || this.answer_unconfirmed(admitted);
+                let respond = move || this.respond_unconfirmed(admitted);
                 // No caller remains if the runtime is shutting down.
-                let Ok(Some(long)) = run_blocking(engine.as_ref(), answer).await else {
+                let Ok(Some(long)) = run_blocking(engine.as_ref(), respond).await else {
                     return;
                 };
                 job = long;
@@ -85,7 +85,7 @@ impl Reads {
                 Ok(()) => ReplyBody::Outcome(Default::default()),
                 Err(failure) => ReplyBody::Error(failure.into()),
             };
-            caller.answer_as_of(revision, Some(position), body);
+            caller.respond_as_of(revision, Some(position), body);
         });
     }
 
@@ -125,7 +125,7 @@ impl Reads {
     }
 
     /// Serves a read. Returns the job if a listing exceeds the inline budget.
-    fn answer_unconfirmed(&self, mut job: ReadJob) -> Option<ReadJob> {
+    fn respond_unconfirmed(&self, mut job: ReadJob) -> Option<ReadJob> {
         let at = job.what.at();
         let needs_no_quorum = match &job.what {
             ReadRequest::Get(_) | ReadRequest::List(_) => at.is_some(),
@@ -144,7 +144,7 @@ impl Reads {
                 self.replica.meters.read.increment(1);
                 let revision = at.unwrap_or(job.caller.at_least);
                 job.charge(&body);
-                job.caller.answer_as_of(revision, None, body);
+                job.caller.respond_as_of(revision, None, body);
             }
             Some(Err(failure)) => self.fail(job, failure),
         }
@@ -159,7 +159,7 @@ pub(super) fn guess(
     store: txn::LocalStore<'_>,
 ) -> Result<ReplyBody, Failure> {
     let view = View::new(store, ReadAt::Now, u64::MAX).within(NO_OP_CHECK_BYTES_MAX);
-    if !evaluate_request.answers {
+    if !evaluate_request.responses {
         let part: Part = super::evaluation::survey(tree, &view).map_err(engine_failure)?;
         return Ok(ReplyBody::Prepared(part));
     }

@@ -98,13 +98,13 @@ impl LocalReplica {
             command: Some(command),
         };
         let proposed = self.group.propose(term, command.encode_to_vec().into());
-        let answer = proposed.await.map_err(propose_failure)?;
-        Ok(async move { answer.await.map_err(propose_failure) })
+        let response = proposed.await.map_err(propose_failure)?;
+        Ok(async move { response.await.map_err(propose_failure) })
     }
 
     /// Returns, for an entry of this term, the timestamp of its idempotency keys and the time before which keys expire.
     pub(crate) fn idempotency_time(&self, term: u64) -> (u64, u64) {
-        let stored = self.published.view().names.time;
+        let stored = self.published.view().idempotency.time;
         let mut time = self
             .idempotency_clock
             .lock()

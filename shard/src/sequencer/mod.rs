@@ -349,17 +349,17 @@ impl Sequencer {
         self.replica.meters.batch_writes.record(jobs.len() as f64);
         ticket.propose_in(term);
         let proposed = Instant::now();
-        let answer = self.replica.group.propose(term, command).await;
+        let response = self.replica.group.propose(term, command).await;
         let txns = self.txns.clone();
         let meters = self.replica.meters.clone();
-        match answer {
-            Ok(answer) => {
+        match response {
+            Ok(response) => {
                 let invitation = self.invitation(term, &jobs);
                 let load = self.queue.load.clone();
                 let (writes, is_large) = self.pipeline_writes(&jobs);
                 let shortest_timeout = jobs.iter().map(WriteJob::timeout).min();
                 tokio::spawn(async move {
-                    let (mut jobs, result) = answered(jobs, answer).await;
+                    let (mut jobs, result) = answered(jobs, response).await;
                     if let (Some(invitation), [Some(job)], Ok(_)) =
                         (invitation, &mut jobs[..], &result)
                     {

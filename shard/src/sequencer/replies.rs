@@ -1,6 +1,6 @@
 //! Handles the verdicts of an entry: each write gets a reply, or is requeued.
 
-use caucus_api::shard::{Answer, Outcome, TxnDone};
+use caucus_api::shard::{OpResponse, Outcome, TxnDone};
 use caucus_api::{Failure, OutcomeKind, ReplyBody};
 use caucus_planted as planted;
 use caucus_raft::ProposeError;
@@ -16,16 +16,16 @@ use crate::write::job::{Step, WriteJob};
 /// `None` in its position.
 pub(super) async fn answered<T>(
     jobs: Vec<WriteJob>,
-    answer: impl Future<Output = T>,
+    response: impl Future<Output = T>,
 ) -> (Vec<Option<WriteJob>>, T) {
     let mut jobs: Vec<_> = jobs.into_iter().map(Some).collect();
-    let mut answer = std::pin::pin!(answer);
+    let mut response = std::pin::pin!(response);
     loop {
         let Some(next) = jobs.iter().flatten().map(|job| job.deadline).min() else {
-            return (jobs, answer.await);
+            return (jobs, response.await);
         };
-        if let Ok(answer) = timeout_at(next, &mut answer).await {
-            return (jobs, answer);
+        if let Ok(response) = timeout_at(next, &mut response).await {
+            return (jobs, response);
         }
         let now = Instant::now();
         for slot in &mut jobs {
@@ -52,7 +52,7 @@ pub(super) fn finish(
                     "each write of a batch must get exactly one verdict (shard/protocols/sequencer.md)"
                 );
                 ticket.settle();
-                return answer(charged(jobs, &applied), applied, txns, meters);
+                return respond(charged(jobs, &applied), applied, txns, meters);
             }
             None => Failure::Internal("a log entry returned no result".to_owned()),
         },
@@ -85,7 +85,7 @@ fn charged(mut jobs: Vec<Option<WriteJob>>, applied: &AppliedBatch) -> Vec<Optio
     jobs
 }
 
-fn answer(
+fn respond(
     jobs: Vec<Option<WriteJob>>,
     mut applied: AppliedBatch,
     txns: &TxnCoordinator,
@@ -112,7 +112,7 @@ fn answer(
             WriteVerdict::Done(outcome) => {
                 meters.written.increment(1);
                 let revision = outcome.revision;
-                job.caller.answer_at(
+                job.caller.respond_at(
                     applied.position(revision),
                     ReplyBody::Outcome(outcome),
                     revision,
@@ -122,23 +122,25 @@ fn answer(
                 meters.written.increment(1);
                 let revision = done.revision;
                 job.caller
-                    .answer_at(applied.position(revision), ReplyBody::Txn(done), revision);
+                    .respond_at(applied.position(revision), ReplyBody::Txn(done), revision);
             }
             WriteVerdict::Prepared { part, .. } => {
                 planted::at(planted::TXN_PARTICIPANT_PREPARED);
-                job.caller.answer(ReplyBody::Prepared(part), 0);
+                job.caller.respond(ReplyBody::Prepared(part), 0);
             }
             WriteVerdict::Committed {
                 revision,
                 path,
-                answers,
+                responses,
             } => {
                 if matches!(job.step, Some(Step::End { commits: true, .. })) {
                     planted::at(planted::TXN_PARTICIPANT_COMMITTED);
                 }
-                reply_committed(job, revision, path, answers);
+                reply_committed(job, revision, path, responses);
             }
-            WriteVerdict::Stepped => job.caller.answer(ReplyBody::Outcome(Outcome::default()), 0),
+            WriteVerdict::Stepped => job
+                .caller
+                .respond(ReplyBody::Outcome(Outcome::default()), 0),
             WriteVerdict::Refused(refusal) => refuse(job, refusal, txns, meters),
         }
     }
@@ -157,20 +159,25 @@ fn replay(job: WriteJob, mut stored: TxnDone, txns: &TxnCoordinator) {
     // The flag tells the local driver that its own attempt did not commit. The driver completes the response.
     stored.forgotten = true;
     let revision = stored.revision;
-    job.caller.answer(ReplyBody::Txn(stored), revision);
+    job.caller.respond(ReplyBody::Txn(stored), revision);
 }
 
 /// Replies that a transaction has committed. `None` means that its responses are unavailable.
-fn reply_committed(job: WriteJob, revision: u64, path: Vec<bool>, answers: Option<Vec<Answer>>) {
-    let forgotten = answers.is_none();
+fn reply_committed(
+    job: WriteJob,
+    revision: u64,
+    path: Vec<bool>,
+    responses: Option<Vec<OpResponse>>,
+) {
+    let forgotten = responses.is_none();
     let done = TxnDone {
         revision,
         path,
-        answers: answers.unwrap_or_default(),
+        responses: responses.unwrap_or_default(),
         forgotten,
         ..TxnDone::default()
     };
-    job.caller.answer(ReplyBody::Txn(done), revision);
+    job.caller.respond(ReplyBody::Txn(done), revision);
 }
 
 fn refuse(job: WriteJob, refusal: WriteRejection, txns: &TxnCoordinator, meters: &Meters) {
@@ -186,14 +193,14 @@ fn refuse(job: WriteJob, refusal: WriteRejection, txns: &TxnCoordinator, meters:
                 problem: Some(problem),
                 ..TxnDone::default()
             };
-            return job.caller.answer(ReplyBody::Txn(done), 0);
+            return job.caller.respond(ReplyBody::Txn(done), 0);
         }
         WriteRejection::Aborted => Failure::Conflict,
         WriteRejection::Moved => Failure::Moved { epoch: 0 },
         WriteRejection::Expired => Failure::Expired,
         WriteRejection::Rules => Failure::Rules,
         WriteRejection::Malformed => Failure::Invalid("failed to decode the write".to_owned()),
-        WriteRejection::NameTaken => Failure::NameTaken,
+        WriteRejection::IdempotencyKeyReused => Failure::IdempotencyKeyReused,
         WriteRejection::Full => Failure::Busy("cross-group transactions".to_owned()),
     };
     meters.refused.increment(1);

@@ -150,7 +150,7 @@ async fn an_unavailable_reader_prevents_the_commit() {
 #[tokio::test(start_paused = true)]
 async fn a_failed_read_never_yields_a_partial_result() {
     let cluster = start().await;
-    let is_read = |body: &RequestBody| matches!(body, RequestBody::Evaluate(it) if it.answers);
+    let is_read = |body: &RequestBody| matches!(body, RequestBody::Evaluate(it) if it.responses);
     cluster.reach.gate(move |_, body| !is_read(body));
     let request = Request {
         deadline_ms: 2_000,
@@ -181,7 +181,7 @@ async fn a_failed_read_never_yields_a_partial_result() {
     compact.group = 2;
     outcome(cluster.send(node, compact).reply().await);
     let last = done(cluster.call(request).await);
-    assert!(last.forgotten && last.answers.is_empty(), "{last:?}");
+    assert!(last.forgotten && last.responses.is_empty(), "{last:?}");
     assert_eq!(last.path, [true]);
     cluster.wait_for_transactions().await;
     cluster.end().await;
@@ -225,7 +225,7 @@ async fn move_to_coordinator(cluster: &TestShardCluster, key: &Bytes, request: R
 #[tokio::test]
 async fn a_move_between_the_commit_and_the_read_hides_no_key() {
     let cluster = start().await;
-    let is_read = |body: &RequestBody| matches!(body, RequestBody::Evaluate(it) if it.answers);
+    let is_read = |body: &RequestBody| matches!(body, RequestBody::Evaluate(it) if it.responses);
     let request = lock_request(&cluster);
     let reads = Arc::new(AtomicU64::new(0));
     let counted = reads.clone();

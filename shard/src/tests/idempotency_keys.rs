@@ -63,7 +63,7 @@ async fn idempotency_key_is_retained_for_its_window_and_across_a_restart() {
     let again = outcome(cluster.call(named(&cluster, &key, "one", (1, 5))).await);
     assert_eq!(again, first);
     let clash = failure(cluster.call(named(&cluster, &key, "two", (1, 6))).await);
-    assert_eq!(clash, Failure::NameTaken);
+    assert_eq!(clash, Failure::IdempotencyKeyReused);
 
     let engine = cluster.stop_node(1).await;
     cluster.start_node(1, engine).await;

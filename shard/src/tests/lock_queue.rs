@@ -388,8 +388,8 @@ async fn idle_participant_reads_at_a_revision_of_another_group() {
         then: vec![add(&mine, 1), read.into()],
         ..Txn::default()
     };
-    let answer = done(cluster.call(cluster.over_both(&mine, txn)).await);
-    assert_eq!((answer.problem, answer.answers.len()), (None, 2));
+    let response = done(cluster.call(cluster.over_both(&mine, txn)).await);
+    assert_eq!((response.problem, response.responses.len()), (None, 2));
     cluster.end().await;
 }
 

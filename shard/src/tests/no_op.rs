@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use caucus_api::shard::{NoOpMode, Remove, Request, Txn, Write};
 use caucus_api::txn::only;
-use caucus_api::{ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
+use caucus_api::{ReplyBody, RequestBody, TxnOp, TxnOpResponse, WriteAction};
 use prost::Message;
 
 use super::support::{TestShardCluster, without_oracle_timeout};
@@ -60,9 +60,9 @@ async fn no_op_writes_are_not_executed() {
     let look = |at| cluster.no_op_mode(&key, txn(), NoOpMode::Evaluate, at);
     let looked = done(cluster.call(look(last)).await);
     assert_eq!((looked.revision, looked.path[0]), (last, false));
-    let removed = looked.answers.into_iter().next();
-    let removed = removed.and_then(|answer| answer.answer);
-    assert!(matches!(removed, Some(TxnOpAnswer::Removed(removed)) if removed.count == 0));
+    let removed = looked.responses.into_iter().next();
+    let removed = removed.and_then(|response| response.response);
+    assert!(matches!(removed, Some(TxnOpResponse::Removed(removed)) if removed.count == 0));
 
     let put = cluster.call(cluster.put(&other, "there")).await;
     let changes = cluster.call(look(put.revision)).await;

@@ -135,7 +135,7 @@ async fn recover_old_attempt(last: LastStep, retries_early: bool) {
         }
     }
     let again = done(cluster.call(request).await);
-    assert!(again.problem.is_none() && !again.forgotten && again.answers.len() == 2);
+    assert!(again.problem.is_none() && !again.forgotten && again.responses.len() == 2);
     assert_eq!(again.revision, committed.unwrap_or(again.revision));
     cluster.wait_for_transactions().await;
     for (group, key) in &keys {
@@ -196,7 +196,7 @@ async fn the_retry_of_an_old_transaction_gets_its_results_until_a_compaction() {
     });
     outcome(cluster.call(cluster.request(compact)).await);
     let without_results = TxnDone {
-        answers: Vec::new(),
+        responses: Vec::new(),
         forgotten: true,
         ..original
     };
@@ -240,7 +240,7 @@ async fn an_unapplied_idempotency_record_keeps_its_window() {
     let is_logged = || group.progress().last >= log_end + 3;
     until("the leader's first batch", is_logged).await;
     let published = cluster.nodes[&1].shard.published(1);
-    assert_eq!(published.view().names.time, DAY_MS);
+    assert_eq!(published.view().idempotency.time, DAY_MS);
     engine.release_syncs();
     outcome(pending.reply().await);
 

@@ -36,7 +36,7 @@ struct State {
 pub(super) struct HeldOracleRequest {
     pub(super) count: u32,
     oracle: MockOracle,
-    answer: oneshot::Sender<Option<u64>>,
+    response: oneshot::Sender<Option<u64>>,
 }
 
 impl MockOracle {
@@ -78,7 +78,7 @@ impl HeldOracleRequest {
     /// Grants the block and returns its first revision, whether or not the requester is still waiting.
     pub(super) fn grant(self) -> u64 {
         let first = self.oracle.grant(self.count);
-        let _ = self.answer.send(Some(first));
+        let _ = self.response.send(Some(first));
         first
     }
 }
@@ -95,11 +95,11 @@ impl RevisionSource for MockOracle {
                     None
                 }
                 OracleMode::Hold => {
-                    let (answer, receiver) = oneshot::channel();
+                    let (response, receiver) = oneshot::channel();
                     let held = HeldOracleRequest {
                         count,
                         oracle: this.clone(),
-                        answer,
+                        response,
                     };
                     this.held.send(held).ok()?;
                     receiver.await.ok()?

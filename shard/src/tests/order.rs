@@ -37,10 +37,13 @@ impl Handler for ReplyCollector {
 async fn writes_of_one_connection(options: Options) {
     let cluster = TestShardCluster::start(1, options).await;
     let key = cluster.key(1, 0);
-    let (answers, mut replies) = mpsc::unbounded_channel();
+    let (responses, mut replies) = mpsc::unbounded_channel();
     let peers = peers(9);
     let peer = peers.peer(&cluster.nodes[&1].addr);
-    let link = peer.open(Arc::new(ReplyCollector(answers))).await.unwrap();
+    let link = peer
+        .open(Arc::new(ReplyCollector(responses)))
+        .await
+        .unwrap();
     let requests: Vec<_> = (0..WRITES)
         .map(|call| {
             let mut request = cluster.put(&key, VALUES[call % VALUES.len()]);

@@ -100,7 +100,7 @@ impl OtherGroups for MockGroupClient {
         Box::pin(async move {
             while passes && Instant::now() < deadline {
                 for shard in &shards {
-                    let (reply_sender, answer) = oneshot::channel();
+                    let (reply_sender, response) = oneshot::channel();
                     // Pass the whole remaining time, as a router does: a step may wait for many others.
                     let left = deadline.saturating_duration_since(Instant::now());
                     let request = Request {
@@ -111,7 +111,7 @@ impl OtherGroups for MockGroupClient {
                         ..Request::default()
                     };
                     shard.submit(request, Box::new(move |reply| _ = reply_sender.send(reply)));
-                    let Ok(reply) = answer.await else { continue };
+                    let Ok(reply) = response.await else { continue };
                     let failure = match &reply.body {
                         Some(caucus_api::shard::reply::Body::Error(error)) => {
                             Failure::from(error.clone())

@@ -157,7 +157,7 @@ async fn point_reads_of_recipe_entries_pass_a_full_queue() {
     let txn = cluster.send(1, txn);
     let [queued, refused] = [(); 2].map(|()| cluster.send(1, cluster.get(&other)));
     assert!(matches!(failure(refused.reply().await), Failure::Busy(_)));
-    assert_eq!(done(txn.reply().await).answers.len(), 1);
+    assert_eq!(done(txn.reply().await).responses.len(), 1);
     assert_eq!(value(queued.reply().await), None);
     let [_queued, get] = [&other, &key].map(|key| cluster.send(1, cluster.get(key)));
     assert!(value(get.reply().await).is_some());

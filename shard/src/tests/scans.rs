@@ -105,14 +105,14 @@ async fn a_cancelled_scan_leaves_the_queue() {
         key: cluster.key(1, 0),
         ..History::default()
     }));
-    let (reply, mut answer) = oneshot::channel();
+    let (reply, mut response) = oneshot::channel();
     let shard = &cluster.nodes[&cluster.leader(1).await].shard;
     let guard = shard.submit_scan(history, Box::new(|done| _ = reply.send(done)));
     // Point reads bypass the queued scan.
     cluster.call(cluster.get(&cluster.key(1, 0))).await;
-    assert!(answer.try_recv().is_err());
+    assert!(response.try_recv().is_err());
     drop(guard);
-    let reply = within("the cancellation", answer).await.unwrap();
+    let reply = within("the cancellation", response).await.unwrap();
     assert_eq!(failure(reply), Failure::Deadline { unknown: false });
     cluster.end().await;
 }

@@ -464,7 +464,7 @@ impl TestShardCluster {
 
     /// Submits a request to a node without waiting for the reply.
     pub(super) fn send(&self, node: u32, request: Request) -> PendingTestReply {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let call = request.call;
         self.nodes[&node].shard.submit(
             request,
@@ -474,7 +474,7 @@ impl TestShardCluster {
                 let _ = reply.send(answered);
             }),
         );
-        PendingTestReply(answer)
+        PendingTestReply(response)
     }
 
     /// Sends a request to the leader of group 1 and waits for the reply.

@@ -7,7 +7,7 @@ use caucus_api::shard::{
     Reply, Request, Span, Txn, TxnDone, Write, change,
 };
 use caucus_api::txn::only;
-use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
+use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, TxnOpResponse, WriteAction};
 use prost::Message;
 
 use super::oracle::OracleMode;
@@ -129,9 +129,9 @@ pub(super) fn text(value: &'static str) -> Option<Bytes> {
 
 /// Returns the results of a transaction's range reads.
 fn ranged(done: &TxnDone) -> impl Iterator<Item = &Ranged> {
-    let answers = done.answers.iter();
-    answers.filter_map(|answer| match &answer.answer {
-        Some(TxnOpAnswer::Ranged(ranged)) => Some(ranged),
+    let responses = done.responses.iter();
+    responses.filter_map(|response| match &response.response {
+        Some(TxnOpResponse::Ranged(ranged)) => Some(ranged),
         _ => None,
     })
 }
@@ -227,8 +227,8 @@ async fn limited_range_read_returns_the_first_keys() {
         ],
         ..Txn::default()
     };
-    let answer = done(cluster.call(send_request(txn)).await);
-    let ranged: Vec<&Ranged> = ranged(&answer).collect();
+    let response = done(cluster.call(send_request(txn)).await);
+    let ranged: Vec<&Ranged> = ranged(&response).collect();
     let names = |at: usize| ranged[at].items.iter().map(|item| item.key.clone());
     assert!(names(0).eq([0, 2, 4].map(key)));
     assert!(names(1).eq([4, 5, 6].map(key)), "{:?}", ranged[1]);
@@ -398,7 +398,7 @@ async fn fail_coordinator(moment: FailurePoint) {
             .reply()
             .await,
     );
-    assert!(again.problem.is_none() && !again.forgotten && again.answers.len() == 2);
+    assert!(again.problem.is_none() && !again.forgotten && again.responses.len() == 2);
     for (group, key) in [(1, &mine), (2, &theirs)] {
         let value = cluster.read_of(group, key).await;
         assert_eq!(value, text("1"), "the transaction must apply exactly once");

@@ -360,7 +360,7 @@ async fn quiet_held_group_confirms_the_revision_of_another_group() {
         });
         let response = followed(cluster.call(cluster.request(poll)).await);
         assert!(response.position < reach);
-        through = response.hold.unwrap().through;
+        through = response.undecided.unwrap().through;
     }
     cluster.end().await;
 }
@@ -377,7 +377,7 @@ async fn lasting_hold_is_reported() {
     tokio::time::sleep(Duration::from_secs(10)).await;
     let response = followed(poll.reply().await);
     assert!(response.is_held && response.position < held);
-    assert_eq!(response.hold.map(|hold| hold.highest), Some(held));
+    assert_eq!(response.undecided.map(|hold| hold.highest), Some(held));
     cluster.end().await;
 }
 
@@ -397,7 +397,7 @@ async fn held_changes_are_read_ahead_after_a_restart() {
     });
     let response = followed(cluster.call(cluster.request(ahead)).await);
     assert_eq!((response.position, response.events.len()), (position, 0));
-    let hold = response.hold.unwrap();
+    let hold = response.undecided.unwrap();
     assert_eq!((hold.after, hold.through), (position, hold.highest));
     assert!(hold.events.iter().map(|it| it.revision).eq([held]));
     let prepared = hold.prepared.into_iter().map(|it| (it.start, it.floor));
@@ -407,7 +407,7 @@ async fn held_changes_are_read_ahead_after_a_restart() {
     let next = watcher.next(Follow::default());
     let response = followed(cluster.call(cluster.request(next)).await);
     assert_eq!(seen(&response), [(held, text("held"), None)]);
-    assert_eq!(response.hold, None);
+    assert_eq!(response.undecided, None);
     cluster.end().await;
 }
 

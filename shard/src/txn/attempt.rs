@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use caucus_api::shard::{
-    Answer, Commit, EarlyGrant, Forget, Part, Prepare, Problem, Reply, Request, RequestId, Txn,
+    Commit, EarlyGrant, Forget, OpResponse, Part, Prepare, Problem, Reply, Request, RequestId, Txn,
     TxnDone, Write,
 };
 use caucus_api::{Failure, ReplyBody, RequestBody, WriteAction};
@@ -29,7 +29,7 @@ pub(crate) const CONFLICT_PAUSE: Duration = Duration::from_millis(2);
 /// The outcome of an attempt.
 pub(super) enum AttemptOutcome {
     /// The attempt finished with this response.
-    Answer(TxnDone),
+    Response(TxnDone),
     /// The attempt definitely did not commit.
     Failed(Failure),
     /// The outcome is unknown here; another leader resolves the attempt.
@@ -57,13 +57,13 @@ impl TxnCoordinator {
     pub(super) fn report_outcome(&self, caller: Caller, end: AttemptOutcome, begun: Instant) {
         let meters = &self.parts.replica.meters;
         match end {
-            AttemptOutcome::Answer(done) => {
+            AttemptOutcome::Response(done) => {
                 if done.problem.is_none() {
                     meters.committed.increment(1);
                     meters.txn_seconds.record(begun.elapsed().as_secs_f64());
                 }
                 let revision = done.revision;
-                caller.answer(ReplyBody::Txn(done), revision);
+                caller.respond(ReplyBody::Txn(done), revision);
             }
             AttemptOutcome::Failed(failure) => {
                 meters.aborted.increment(1);
@@ -136,12 +136,12 @@ impl TxnCoordinator {
                 "the request has no transaction".to_owned(),
             ));
         };
-        if let Some(answers) = txn::known(tree, &path, &decided.answers) {
+        if let Some(responses) = txn::known(tree, &path, &decided.responses) {
             // The decision is in the log, and the locks hide the groups that have not committed yet.
-            return AttemptOutcome::Answer(TxnDone {
+            return AttemptOutcome::Response(TxnDone {
                 revision,
                 path,
-                answers,
+                responses,
                 ..TxnDone::default()
             });
         }
@@ -152,14 +152,14 @@ impl TxnCoordinator {
                 Err(outcome) => return outcome,
             }
         }
-        let answers = match tokio::time::timeout_at(deadline, committing).await {
-            Ok(Ok(answers)) => answers,
+        let responses = match tokio::time::timeout_at(deadline, committing).await {
+            Ok(Ok(responses)) => responses,
             Ok(Err(_)) | Err(_) => {
                 return AttemptOutcome::Lost(Failure::Deadline { unknown: true });
             }
         };
         let deferred = deferred.into_iter().map(Some);
-        let all = answers.into_iter().chain(deferred).collect();
+        let all = responses.into_iter().chain(deferred).collect();
         let merged = self.merge_response(request, (prepare, tree), (decided, votes), all, deadline);
         Box::pin(merged).await
     }
@@ -170,26 +170,26 @@ impl TxnCoordinator {
         request: DrivenRequest<'_>,
         (prepare, tree): (&Prepare, &Txn),
         (decided, votes): (TxnDone, &[Part]),
-        all: Option<Vec<Vec<Answer>>>,
+        all: Option<Vec<Vec<OpResponse>>>,
         deadline: Instant,
     ) -> AttemptOutcome {
         let (revision, path) = (decided.revision, decided.path);
-        let answers = match all {
+        let responses = match all {
             Some(mut parts) => {
-                parts.insert(0, decided.answers);
-                Some(txn::merge_answers(tree, &path, parts))
+                parts.insert(0, decided.responses);
+                Some(txn::merge_responses(tree, &path, parts))
             }
             // A participant's response is lost, or the history that it had to read is compacted.
-            None => txn::answers_from_votes(tree, &path, revision, decided.answers, votes),
+            None => txn::responses_from_votes(tree, &path, revision, decided.responses, votes),
         };
         let mut done = TxnDone {
             revision,
             path,
             ..TxnDone::default()
         };
-        if let Some(answers) = answers {
-            done.answers = answers;
-            return AttemptOutcome::Answer(done);
+        if let Some(responses) = responses {
+            done.responses = responses;
+            return AttemptOutcome::Response(done);
         }
         self.rebuild_response(request, prepare, done, deadline)
             .await
@@ -204,7 +204,7 @@ impl TxnCoordinator {
         attempt: u64,
         revision: u64,
         path: Vec<bool>,
-    ) -> Vec<Option<Vec<Answer>>> {
+    ) -> Vec<Option<Vec<OpResponse>>> {
         caucus_sync::invariant!(
             revision > 0,
             "only a decided attempt may be committed (shard/protocols/transactions.md)"
@@ -240,11 +240,11 @@ impl TxnCoordinator {
             planted::at(planted::TXN_ALL_COMMITTED);
             self.forget(attempt);
         }
-        let answers = replies.into_iter().map(|reply| match reply {
-            Ok(ReplyBody::Txn(done)) if !done.forgotten => Some(done.answers),
+        let responses = replies.into_iter().map(|reply| match reply {
+            Ok(ReplyBody::Txn(done)) if !done.forgotten => Some(done.responses),
             Ok(_) | Err(_) => None,
         });
-        answers.collect()
+        responses.collect()
     }
 
     /// Queues the deletion of a decision's record. If that fails, recovery contacts the participants again.
@@ -351,7 +351,7 @@ pub(super) fn definite(failure: Failure) -> Failure {
         | Failure::Invalid(_)
         | Failure::Rules
         | Failure::Compacted { .. }
-        | Failure::NameTaken
+        | Failure::IdempotencyKeyReused
         | Failure::Conflict => failure,
     }
 }

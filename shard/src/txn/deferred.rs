@@ -5,7 +5,7 @@
 //!  probe the readers ─▶ two-phase commit of the other groups at revision R ─▶ read the readers at R ─▶ respond
 //! ```
 
-use caucus_api::shard::{Answer, Evaluate, Participant, Prepare, Txn, TxnDone, Write};
+use caucus_api::shard::{Evaluate, OpResponse, Participant, Prepare, Txn, TxnDone, Write};
 use caucus_api::{Failure, ReplyBody};
 use caucus_planted::Mark;
 use caucus_state::txn;
@@ -63,7 +63,7 @@ impl TxnCoordinator {
         tree: &Txn,
         decided: &TxnDone,
         deadline: Instant,
-    ) -> Result<Vec<Vec<Answer>>, AttemptOutcome> {
+    ) -> Result<Vec<Vec<OpResponse>>, AttemptOutcome> {
         let (revision, path) = (decided.revision, decided.path.as_slice());
         let reads = txn::small_reads(tree, Some(path));
         if reads.then.is_empty() {
@@ -74,14 +74,14 @@ impl TxnCoordinator {
             txn: Some(reads),
             base: revision,
             revision: revision.saturating_add(1),
-            answers: true,
+            responses: true,
             path: vec![true],
             ..Evaluate::default()
         };
         let meters = &self.parts.replica.meters;
         let without_results = || {
             meters.deferred_forgotten.increment(1);
-            AttemptOutcome::Answer(forgotten(revision, path.to_vec()))
+            AttemptOutcome::Response(forgotten(revision, path.to_vec()))
         };
         let bodies = self.call_all(request.write, request.readers, &read, deadline);
         let bodies = match bodies.await {
@@ -95,11 +95,11 @@ impl TxnCoordinator {
         };
         let parts = bodies.into_iter().map(|body| match body {
             ReplyBody::Txn(done) if done.problem.is_none() && !done.forgotten => {
-                txn::align_reads(tree, path, done.answers)
+                txn::align_reads(tree, path, done.responses)
             }
             _ => None,
         });
-        let parts: Option<Vec<Vec<Answer>>> = parts.collect();
+        let parts: Option<Vec<Vec<OpResponse>>> = parts.collect();
         let parts = parts.ok_or_else(without_results)?;
         meters.deferred_completed.increment(1);
         Ok(parts)
@@ -117,7 +117,7 @@ impl TxnCoordinator {
         whole.participants.extend_from_slice(request.readers);
         let rebuilt = self.read_again(request.write, &whole, stored, deadline);
         match rebuilt.await {
-            Ok(done) => AttemptOutcome::Answer(done),
+            Ok(done) => AttemptOutcome::Response(done),
             Err(failure) => AttemptOutcome::Lost(unknown(failure)),
         }
     }

@@ -61,7 +61,7 @@ impl RunningRequests {
                 }
             };
             match timeout_at(deadline, committed).await {
-                Ok(Ok((done, cost))) => return Err((AttemptOutcome::Answer(done), cost)),
+                Ok(Ok((done, cost))) => return Err((AttemptOutcome::Response(done), cost)),
                 Ok(Err(_)) => {}
                 Err(_) => {
                     return Err((AttemptOutcome::Lost(Failure::Deadline { unknown: true }), 0));
@@ -75,7 +75,7 @@ impl DriverTurn<'_> {
     /// Ends the turn. Only a commit with its results is shared, because any other outcome may be outdated for a later retry.
     pub(super) fn finish(mut self, end: Option<&AttemptOutcome>, cost: u64) {
         let retries = self.release();
-        if let Some(AttemptOutcome::Answer(done)) = end
+        if let Some(AttemptOutcome::Response(done)) = end
             && done.problem.is_none()
             && !done.forgotten
         {
@@ -134,8 +134,8 @@ mod tests {
             let ends = async { first.finish(Some(&end), 9) };
             tokio::join!(biased; running.turn(driven(&request), deadline), ends).0
         };
-        let shared = retry_after(AttemptOutcome::Answer(TxnDone::default())).await;
-        assert!(matches!(shared, Err((AttemptOutcome::Answer(_), 9))));
+        let shared = retry_after(AttemptOutcome::Response(TxnDone::default())).await;
+        assert!(matches!(shared, Err((AttemptOutcome::Response(_), 9))));
         let driving = retry_after(AttemptOutcome::Failed(Failure::Conflict)).await;
         assert!(driving.is_ok());
         assert!(running.turn(driven(&write(7)), deadline).await.is_ok());

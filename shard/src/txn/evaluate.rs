@@ -52,7 +52,7 @@ impl TxnCoordinator {
             }
         };
         let evaluate = Evaluate {
-            answers: true,
+            responses: true,
             path: path.clone(),
             ..evaluate
         };
@@ -69,7 +69,7 @@ impl TxnCoordinator {
                 })));
             }
             problems.extend(done.problem);
-            parts.push(done.answers);
+            parts.push(done.responses);
         }
         if parts.len() < groups.len() {
             return Ok(None);
@@ -78,7 +78,7 @@ impl TxnCoordinator {
             return Ok(Some(refused(problem)));
         }
         Ok(Some(TxnDone {
-            answers: txn::merge_answers(tree, &path, parts),
+            responses: txn::merge_responses(tree, &path, parts),
             path,
             ..TxnDone::default()
         }))

@@ -205,14 +205,14 @@ impl TxnCoordinator {
 
     /// Queues the write that `job` builds for a local caller, and waits for its result.
     async fn submit(&self, job: impl FnOnce(Caller) -> WriteJob) -> Result<ReplyBody, Failure> {
-        let (caller, answer) = Caller::here();
+        let (caller, response) = Caller::here();
         let job = job(caller);
         // Wait for queue space, because the step finishes work that is already in the state.
         let sent = timeout_at(job.deadline, self.parts.writes.lane(&job).send(job)).await;
         if !matches!(sent, Ok(Ok(()))) {
             return Err(Failure::Deadline { unknown: false });
         }
-        body(answer.await.ok().inspect(|reply| self.add_cost(reply)))
+        body(response.await.ok().inspect(|reply| self.add_cost(reply)))
     }
 
     /// Like [`run_local_txn`](Self::run_local_txn), but deduplicates the transaction under a router's request ID, in the home
@@ -304,7 +304,7 @@ impl TxnCoordinator {
         rules_version: u64,
         deadline: Instant,
     ) -> Result<ReplyBody, Failure> {
-        let (caller, answer) = Caller::here();
+        let (caller, response) = Caller::here();
         let job = ReadJob::new(caller, rules_version, what, deadline);
         let lane = match self.is_liveness {
             true => &self.parts.liveness_reads,
@@ -314,7 +314,7 @@ impl TxnCoordinator {
             RequestQueue::Read.count_shed(ShedCause::Full);
             return Err(queue_is_full("reads"));
         }
-        body(answer.await.ok().inspect(|reply| self.add_cost(reply)))
+        body(response.await.ok().inspect(|reply| self.add_cost(reply)))
     }
 
     pub(crate) async fn call_group(

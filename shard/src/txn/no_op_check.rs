@@ -38,7 +38,7 @@ impl TxnCoordinator {
             let guess = timeout_at(until, this.changes_nothing(&write, &prepare, until)).await;
             drop(place);
             match guess {
-                Ok(Some(true)) => job.caller.answer(ReplyBody::Skipped(Unit {}), 0),
+                Ok(Some(true)) => job.caller.respond(ReplyBody::Skipped(Unit {}), 0),
                 Ok(Some(false) | None) | Err(_) => this.settle(job, (write, prepare), false),
             }
         });
@@ -84,7 +84,7 @@ impl TxnCoordinator {
             return Some(true);
         }
         let request = Evaluate {
-            answers: true,
+            responses: true,
             path,
             ..request
         };

@@ -40,13 +40,13 @@ impl TxnCoordinator {
             this.charge(&mut job.caller);
             match read {
                 // A transaction with a problem is also left to execution, which reports the problem.
-                Ok(done) if unsure && (done.problem.is_some() || has_changed(&done.answers)) => {
-                    job.caller.answer(ReplyBody::Skipped(Unit {}), at);
+                Ok(done) if unsure && (done.problem.is_some() || has_changed(&done.responses)) => {
+                    job.caller.respond(ReplyBody::Skipped(Unit {}), at);
                 }
                 Err(Failure::Busy(_)) if unsure => {
-                    job.caller.answer(ReplyBody::Skipped(Unit {}), at)
+                    job.caller.respond(ReplyBody::Skipped(Unit {}), at)
                 }
-                Ok(done) => job.caller.answer(ReplyBody::Txn(done), at),
+                Ok(done) => job.caller.respond(ReplyBody::Txn(done), at),
                 Err(failure) => job.caller.fail(failure),
             }
             drop(place);

@@ -14,13 +14,13 @@ use crate::write::job::WriteJob;
 impl TxnCoordinator {
     pub(super) async fn replay_response(&self, mut job: WriteJob, stored: TxnDone) {
         let revision = stored.revision;
-        let answer = match Write::decode(job.encoded.clone()) {
+        let response = match Write::decode(job.encoded.clone()) {
             Ok(write) => self.read_request_again(&write, stored, job.deadline).await,
             Err(error) => Err(Failure::Internal(error.to_string())),
         };
         self.charge(&mut job.caller);
-        match answer {
-            Ok(done) => job.caller.answer(ReplyBody::Txn(done), revision),
+        match response {
+            Ok(done) => job.caller.respond(ReplyBody::Txn(done), revision),
             // The transaction has been executed, so the failure must not say that nothing was applied.
             Err(failure) => job.caller.fail(unknown(failure)),
         }
@@ -82,15 +82,15 @@ fn without_history(tree: &Txn, stored: TxnDone) -> TxnDone {
         (true, false) => txn::path(tree, &[]),
         (true, true) => return forgotten(revision, Vec::new()),
     };
-    let answers = match stored.answers.is_empty() {
-        true => txn::constant_answers(tree, &path),
-        false => Some(stored.answers),
+    let responses = match stored.responses.is_empty() {
+        true => txn::constant_responses(tree, &path),
+        false => Some(stored.responses),
     };
-    match answers {
-        Some(answers) => TxnDone {
+    match responses {
+        Some(responses) => TxnDone {
             revision,
             path,
-            answers,
+            responses,
             ..TxnDone::default()
         },
         None => forgotten(revision, path),

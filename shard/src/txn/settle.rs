@@ -102,7 +102,7 @@ impl TxnCoordinator {
             this.charge(&mut job.caller);
             match end {
                 Some(end) => this.report_outcome(job.caller, end, begun),
-                None => job.caller.answer(ReplyBody::Skipped(Unit {}), 0),
+                None => job.caller.respond(ReplyBody::Skipped(Unit {}), 0),
             }
             drop(place);
         });
@@ -301,7 +301,7 @@ impl TxnCoordinator {
                 self.rebuild_response(request, prepare, done, deadline)
                     .await
             }
-            Ok(_) => AttemptOutcome::Answer(refused(problem)),
+            Ok(_) => AttemptOutcome::Response(refused(problem)),
             Err(failure) => AttemptOutcome::Failed(definite(failure)),
         }
     }
@@ -377,7 +377,7 @@ impl TxnCoordinator {
             Err(failure) if is_unknown(&failure) => {
                 self.hold(live);
                 if planted::is(planted::TOLD_BEFORE_DECIDED) {
-                    return AttemptOutcome::Answer(replay::forgotten(attempt, vec![true]));
+                    return AttemptOutcome::Response(replay::forgotten(attempt, vec![true]));
                 }
                 AttemptOutcome::Lost(unknown(failure))
             }
@@ -385,7 +385,7 @@ impl TxnCoordinator {
                 self.abort_others(write, prepare, live.attempt);
                 match answered {
                     Ok(ReplyBody::Txn(done)) if done.problem.is_some() => {
-                        AttemptOutcome::Answer(done)
+                        AttemptOutcome::Response(done)
                     }
                     // Another attempt of the same request committed first.
                     Ok(ReplyBody::Txn(done)) => {

@@ -10,11 +10,11 @@
 //! small. If the two get out of sync, the router resends all interests. An event is sent to a router once, however many
 //! of its clients watch the key.
 
-mod hold;
 mod past;
 mod resolve;
 mod server;
 mod session;
+mod undecided;
 
 pub(crate) use past::past;
 pub(crate) use resolve::resolve_up_to;

@@ -12,10 +12,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::hold::HoldReport;
 use super::past::past;
 use super::resolve::{confirm_up_to, resolve_up_to};
 use super::session::{FollowJob, PendingPoll, Unserved, WatcherSession, interests};
+use super::undecided::UndecidedReport;
 use crate::replica::LocalReplica;
 use crate::scans::Scans;
 
@@ -42,7 +42,7 @@ enum PastEvents {
     /// The session's next events, the revision that they reach, and whether resolved changes remain above it.
     Resolved(Vec<Event>, u64, bool),
     /// A page of held changes, which does not advance the session.
-    Ahead(HoldReport),
+    Ahead(UndecidedReport),
 }
 
 /// The state of the watch task.
@@ -82,7 +82,7 @@ impl WatchServer {
             let needs_values = |session: &WatcherSession| !session.watches_only_the_registry();
             published.set_watched(self.sessions.values().any(needs_values));
             published.expect_watchers(leadership.borrow().here || !self.sessions.is_empty());
-            let next = self.next_answer();
+            let next = self.next_response();
             tokio::select! {
                 job = queue.recv() => match job {
                     Some(job) => self.take(job),
@@ -134,7 +134,7 @@ impl WatchServer {
             (false, None) => false,
         };
         if !in_step {
-            return waiting.answer(Followed {
+            return waiting.respond(Followed {
                 out_of_step: true,
                 ..Followed::default()
             });
@@ -208,10 +208,10 @@ impl WatchServer {
                 let view = reader.published.view();
                 let events = if let Some(after) = ahead_after {
                     // The page and the prepared writes must come from the same view.
-                    let mut report = HoldReport::of(&view, confirmed);
-                    let page = past(&view, &interests, (after, report.hold.highest))?;
-                    (report.hold.after, report.hold.through) = (after, page.position);
-                    report.hold.events = page.events;
+                    let mut report = UndecidedReport::of(&view, confirmed);
+                    let page = past(&view, &interests, (after, report.undecided.highest))?;
+                    (report.undecided.after, report.undecided.through) = (after, page.position);
+                    report.undecided.events = page.events;
                     PastEvents::Ahead(report)
                 } else {
                     let page = past(&view, &interests, (after, view.resolved))?;
@@ -308,7 +308,7 @@ impl WatchServer {
     }
 
     /// Returns the earliest deadline of any poll.
-    fn next_answer(&self) -> Instant {
+    fn next_response(&self) -> Instant {
         let waiting = self
             .sessions
             .values()

@@ -11,7 +11,7 @@ use caucus_state::Scope;
 use caucus_state::feed::{FeedChange, Since};
 use tokio::time::Instant;
 
-use super::hold::{HoldReport, HoldReports};
+use super::undecided::{UndecidedReport, UndecidedReports};
 use crate::caller::Caller;
 use crate::replica::LocalReplica;
 
@@ -37,10 +37,13 @@ pub(super) struct PendingPoll {
 }
 
 impl PendingPoll {
-    pub(super) fn answer(self, followed: Followed) {
-        let ahead = followed.hold.as_ref().map_or(0, |hold| hold.through);
+    pub(super) fn respond(self, followed: Followed) {
+        let ahead = followed
+            .undecided
+            .as_ref()
+            .map_or(0, |undecided| undecided.through);
         let revision = followed.position.max(ahead);
-        self.caller.answer(ReplyBody::Followed(followed), revision);
+        self.caller.respond(ReplyBody::Followed(followed), revision);
     }
 }
 
@@ -85,7 +88,7 @@ pub(super) struct WatcherSession {
     /// The time of the last poll.
     pub(super) last_poll: Instant,
     /// Present while undecided transactions hold changes back.
-    hold: Option<HoldReports>,
+    undecided: Option<UndecidedReports>,
 }
 
 impl WatcherSession {
@@ -108,19 +111,23 @@ impl WatcherSession {
             reading: None,
             deferred: None,
             last_poll: now,
-            hold: None,
+            undecided: None,
         }
     }
 
     /// Returns the time at which the pending poll completes without events.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let until = self.waiting.as_ref()?.until;
-        Some(self.hold.as_ref().map_or(until, |hold| hold.due.min(until)))
+        Some(
+            self.undecided
+                .as_ref()
+                .map_or(until, |undecided| undecided.due.min(until)),
+        )
     }
 
     /// Returns the revision that the pending poll awaits during a reported hold.
     pub(super) fn held_reach(&self) -> Option<u64> {
-        let is_reported = self.hold.as_ref()?.is_reported();
+        let is_reported = self.undecided.as_ref()?.is_reported();
         is_reported.then_some(self.waiting.as_ref()?.reach)
     }
 
@@ -195,14 +202,17 @@ impl WatcherSession {
         let has_passed = self.reported < view.compacted && view.compacted <= self.at;
         let reached = has_passed || (reach > 0 && self.at >= reach);
         let is_idle = events.is_empty() && !reached;
-        self.hold = HoldReports::update(self.hold.take(), &view, reach, now);
+        self.undecided = UndecidedReports::update(self.undecided.take(), &view, reach, now);
         if let Some(after) = ahead_after.filter(|after| *after < view.highest.max(confirmed))
             && is_idle
-            && self.hold.is_some()
+            && self.undecided.is_some()
         {
             return Err(Unserved::Ahead(after));
         }
-        let reports = self.hold.as_ref().is_some_and(|hold| hold.due <= now);
+        let reports = self
+            .undecided
+            .as_ref()
+            .is_some_and(|undecided| undecided.due <= now);
         if is_idle && !reports && now < until {
             return Ok(());
         }
@@ -212,7 +222,7 @@ impl WatcherSession {
             false => self.respond_with(
                 replica,
                 events,
-                reports.then(|| HoldReport::of(&view, confirmed)),
+                reports.then(|| UndecidedReport::of(&view, confirmed)),
             ),
         }
         Ok(())
@@ -267,7 +277,7 @@ impl WatcherSession {
         &mut self,
         replica: &LocalReplica,
         events: Vec<Event>,
-        report: Option<HoldReport>,
+        report: Option<UndecidedReport>,
     ) {
         caucus_sync::invariant!(
             events.last().is_none_or(|last| last.revision <= self.at),
@@ -279,11 +289,11 @@ impl WatcherSession {
             }
             self.reported = self.at;
             let is_held = || replica.published.is_holding() || replica.group.is_stalled();
-            let hold = self.hold.as_mut().zip(report);
-            let hold =
-                hold.map(|(it, report)| it.send(report, self.interests.len(), Instant::now()));
-            waiting.answer(Followed {
-                hold,
+            let undecided = self.undecided.as_mut().zip(report);
+            let undecided =
+                undecided.map(|(it, report)| it.send(report, self.interests.len(), Instant::now()));
+            waiting.respond(Followed {
+                undecided,
                 is_held: events.is_empty() && is_held(),
                 events,
                 position: self.at,

@@ -4,8 +4,8 @@
 //! only a prediction, and adds almost no cost to writes that do change something. After a no-op verdict, the caller
 //! confirms it with a snapshot read at a previously granted revision.
 
-use caucus_api::shard::{Answer, Prepare, Txn, Write};
-use caucus_api::{TxnOpAnswer, WriteAction};
+use caucus_api::shard::{OpResponse, Prepare, Txn, Write};
+use caucus_api::{TxnOpResponse, WriteAction};
 use caucus_engine::Reader;
 use caucus_ring::VnodeRanges;
 use caucus_state::ReplicaView;
@@ -105,16 +105,16 @@ fn would_write(tree: &Txn, view: &View<'_>) -> Result<bool, ExecError> {
 }
 
 /// Whether a transaction changed anything, judging by its responses.
-pub(crate) fn has_changed(answers: &[Answer]) -> bool {
-    answers.iter().any(|answer| match &answer.answer {
+pub(crate) fn has_changed(responses: &[OpResponse]) -> bool {
+    responses.iter().any(|response| match &response.response {
         Some(
-            TxnOpAnswer::Placed(_)
-            | TxnOpAnswer::Changed(_)
-            | TxnOpAnswer::Sequenced(_)
-            | TxnOpAnswer::Znodes(_)
-            | TxnOpAnswer::Lease(_),
+            TxnOpResponse::Placed(_)
+            | TxnOpResponse::Changed(_)
+            | TxnOpResponse::Sequenced(_)
+            | TxnOpResponse::Znodes(_)
+            | TxnOpResponse::Lease(_),
         ) => true,
-        Some(TxnOpAnswer::Removed(removed)) => removed.count > 0,
-        Some(TxnOpAnswer::Ranged(_)) | None => false,
+        Some(TxnOpResponse::Removed(removed)) => removed.count > 0,
+        Some(TxnOpResponse::Ranged(_)) | None => false,
     })
 }

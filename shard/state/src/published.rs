@@ -102,7 +102,7 @@ impl PublishedState {
     /// Whether the replica stores an idempotency record for a request.
     pub fn has_request(&self, id: &RequestId) -> Result<bool, caucus_engine::Error> {
         let (view, id) = (self.view(), (id.session, id.sequence));
-        if view.names.count == 0 {
+        if view.idempotency.count == 0 {
             return Ok(false);
         }
         let time = view

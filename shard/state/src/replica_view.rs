@@ -46,7 +46,7 @@ pub struct ReplicaView {
     /// The last move in which the group gained vnodes, or 0 if none.
     pub taken: u64,
     /// The count and time range of the retained idempotency keys.
-    pub names: IdempotencyKeys,
+    pub idempotency: IdempotencyKeys,
     /// Whether the group follows another store, which then assigns the revisions and runs the TTLs of the leases.
     pub is_following: bool,
     /// The driver and the number of the last applied step of follower mode.
@@ -114,7 +114,7 @@ impl ReplicaView {
             locks: ReadBlockers::default(),
             moves: Arc::default(),
             taken: 0,
-            names: IdempotencyKeys::default(),
+            idempotency: IdempotencyKeys::default(),
             is_following: false,
             last_ingest: (0, 0),
             separates_values: false,

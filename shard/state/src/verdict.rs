@@ -1,6 +1,6 @@
 //! The results of applying a batch of writes.
 
-use caucus_api::shard::{self, Answer, Outcome, Part, Problem, TxnDone};
+use caucus_api::shard::{self, OpResponse, Outcome, Part, Problem, TxnDone};
 use caucus_raft::Position;
 
 use crate::txn::Holder;
@@ -39,7 +39,7 @@ pub enum WriteVerdict {
     Done(Outcome),
     /// A transaction was executed now. A transaction that was executed earlier yields `Repeated` or `Done`.
     Txn(TxnDone),
-    /// A transaction was executed earlier, and its path is stored. `answers` is empty unless the results are stored too.
+    /// A transaction was executed earlier, and its path is stored. `responses` is empty unless the results are stored too.
     Repeated(TxnDone),
     /// A cross-group transaction is prepared in this group.
     Prepared {
@@ -55,7 +55,7 @@ pub enum WriteVerdict {
         /// The branches taken through the transaction tree.
         path: Vec<bool>,
         /// This group's share of the responses; `None` if the commit happened earlier or they are unavailable.
-        answers: Option<Vec<Answer>>,
+        responses: Option<Vec<OpResponse>>,
     },
     /// A step of a cross-group transaction completed or was a no-op.
     Stepped,
@@ -85,7 +85,7 @@ pub enum WriteRejection {
     /// Too many transactions are prepared.
     Full,
     /// The idempotency key was already used for a different request.
-    NameTaken,
+    IdempotencyKeyReused,
     /// The entry reached its limit on replaced bytes. The write needs a later entry and a new revision.
     Later,
 }

@@ -79,14 +79,14 @@ fn bad_requests_are_refused_and_change_nothing() {
     for case in cases() {
         let exchanged = connection
             .exchange(case.method, &case.target, &case.headers, &case.body)
-            .and_then(|answer| {
+            .and_then(|response| {
                 Ok((
-                    answer,
+                    response,
                     connection.exchange("GET", &kv::path(SENTINEL), &[], b"")?,
                 ))
             });
         match exchanged {
-            Ok((answer, after)) => wrong.extend(judge(&case, &answer, &after)),
+            Ok((response, after)) => wrong.extend(judge(&case, &response, &after)),
             Err(error) => {
                 wrong.push(format!("{}: the connection was closed: {error}", case.what));
                 connection =
@@ -102,29 +102,29 @@ fn bad_requests_are_refused_and_change_nothing() {
     );
 }
 
-fn judge(case: &BadRequestCase, answer: &HttpResponse, after: &HttpResponse) -> Option<String> {
+fn judge(case: &BadRequestCase, response: &HttpResponse, after: &HttpResponse) -> Option<String> {
     let message = |what: &str| {
         Some(format!(
             "{}: {what}: {} {}",
             case.what,
-            answer.status,
-            answer.text()
+            response.status,
+            response.text()
         ))
     };
     if after.status != 200 {
         return message(&format!("the next request got {}", after.status));
     }
-    if answer.status != case.status {
+    if response.status != case.status {
         return message(&format!("expected {}", case.status));
     }
     if case.method == "HEAD" {
         return None;
     }
-    if answer.header("content-type") != Some("application/problem+json") {
+    if response.header("content-type") != Some("application/problem+json") {
         return message("not a problem response");
     }
-    let problem = answer.json();
-    if case.status == 405 && answer.header("allow").is_none() {
+    let problem = response.json();
+    if case.status == 405 && response.header("allow").is_none() {
         return message("missing Allow header");
     }
     let text = |field: &str| problem[field].as_str().unwrap_or_default().to_owned();
@@ -408,16 +408,16 @@ fn incomplete_body_closes_only_its_connection() {
         kv::path(SENTINEL)
     );
     let mut late = Connection::open(&cluster.address(1)).expect("failed to connect to the node");
-    let answer = late
+    let response = late
         .send_raw(head.as_bytes(), false)
         .expect("the node responds");
-    answer.assert_problem(408, "body_timeout");
-    assert_eq!(answer.header("connection"), Some("close"));
-    assert_eq!(answer.json()["outcome"], "not_applied");
+    response.assert_problem(408, "body_timeout");
+    assert_eq!(response.header("connection"), Some("close"));
+    assert_eq!(response.json()["outcome"], "not_applied");
     let mut cut = Connection::open(&cluster.address(1)).expect("failed to connect to the node");
     // The server may close the connection without responding.
-    if let Ok(answer) = cut.send_raw(head.as_bytes(), true) {
-        answer.assert_problem(400, "body_incomplete");
+    if let Ok(response) = cut.send_raw(head.as_bytes(), true) {
+        response.assert_problem(400, "body_incomplete");
     }
     for noise in [
         &b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"[..],
@@ -426,8 +426,8 @@ fn incomplete_body_closes_only_its_connection() {
     ] {
         let mut stranger =
             Connection::open(&cluster.address(1)).expect("failed to connect to the node");
-        if let Ok(answer) = stranger.send_raw(noise, true) {
-            assert_eq!(answer.status, 400);
+        if let Ok(response) = stranger.send_raw(noise, true) {
+            assert_eq!(response.status, 400);
         }
     }
     for reason in ["408 Request Timeout, and its body", "invalid HTTP method"] {
@@ -450,10 +450,10 @@ fn invalid_batch_operation_does_not_fail_the_others() {
         {"put": {"key": "/a/2", "value": 2}},
     ]});
     let headers = [("content-type", "application/json")];
-    let answer = client.request("POST", "/v1/batch", &headers, body.to_string().as_bytes());
-    let answer = answer.expect("the node responds");
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    let results = answer.json()["results"]
+    let response = client.request("POST", "/v1/batch", &headers, body.to_string().as_bytes());
+    let response = response.expect("the node responds");
+    assert_eq!(response.status, 200, "{}", response.text());
+    let results = response.json()["results"]
         .as_array()
         .expect("results")
         .clone();

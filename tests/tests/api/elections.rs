@@ -98,11 +98,11 @@ fn leaders_never_overlap_across_crashes() {
     let mut tokens = Vec::new();
     let mut seen = NdjsonMessages::open(&cluster.address(3), OBSERVE);
     for node in [1, 2, 1, 2] {
-        let answers = cluster
+        let responses = cluster
             .client(3)
             .post_in_background(CAMPAIGN, json!({"ttl": 30, "wait": 60}));
         cluster.kill(node);
-        let elected = answers
+        let elected = responses
             .recv_timeout(LIMIT)
             .expect("the campaign returns")
             .done();

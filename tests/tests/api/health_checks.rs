@@ -133,8 +133,8 @@ fn a_node_that_is_cut_off_changes_no_status_and_is_reported() {
 fn consecutive_results_change_the_status() {
     let cluster = DevCluster::start(Options::nodes(1));
     let mut client = cluster.client(1);
-    let ((arrive, arrivals), (answer, answers)) = (mpsc::channel(), mpsc::channel());
-    let port = serve(move |_| arrive.send(()).ok().and_then(|()| answers.recv().ok()));
+    let ((arrive, arrivals), (response, responses)) = (mpsc::channel(), mpsc::channel());
+    let port = serve(move |_| arrive.send(()).ok().and_then(|()| responses.recv().ok()));
     let check = json!({"http": "/", "interval": 1, "failures": 2, "successes": 2});
     let body = json!({"address": "127.0.0.1", "port": port, "check": check, "status": "passing"});
     client.put("/v1/services/web/one", &body).done();
@@ -145,7 +145,7 @@ fn consecutive_results_change_the_status() {
         (200, "critical"),
         (200, "passing"),
     ] {
-        answer.send(code).expect("the target runs");
+        response.send(code).expect("the target runs");
         // The next probe follows the recording of this one.
         arrivals.recv_timeout(LIMIT).expect("a probe");
         assert_eq!(status(&mut client, "web/one"), expected, "{code}");
@@ -188,8 +188,8 @@ fn checks_follow_a_vnode_move_and_write_no_index() {
     let (vnode, other) = (&home["vnode"], 3 - home["group"].as_u64().expect("a group"));
     let command = format!("vnode move {vnode} --to {other} --wait");
     run_at(&format!("http://{}", cluster.address(1)), &command).succeeds();
-    for (answer, expected) in [(503, "critical"), (200, "passing")] {
-        code.store(answer, Ordering::Relaxed);
+    for (response, expected) in [(503, "critical"), (200, "passing")] {
+        code.store(response, Ordering::Relaxed);
         await_status(&mut client, "web/one", expected);
     }
     let keys = client.get("/v1/kv?prefix=/@").done();

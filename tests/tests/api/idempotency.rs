@@ -41,7 +41,7 @@ fn a_request_with_an_idempotency_key_is_executed_once() {
         .iter()
         .map(|(what, name, body)| named(&mut client, *what, name, body))
         .collect();
-    assert!(first.iter().all(|answer| answer.status < 300));
+    assert!(first.iter().all(|response| response.status < 300));
     assert_eq!(first[1].json()["value"], json!(13));
     // Before the retries, another write changes the data and a node fails. The retries go to a different router.
     kv::put(&mut client, "/count/a", &json!(100));
@@ -75,11 +75,11 @@ fn invalid_and_unsupported_idempotency_keys_are_rejected() {
     let mut client = cluster.client(1);
     let long = "n".repeat(256);
     for name in ["", &long] {
-        let answer = named(&mut client, ("PUT", &kv::path("/a/b")), name, b"1");
-        assert_eq!(answer.problem_code(), "bad_query_value");
+        let response = named(&mut client, ("PUT", &kv::path("/a/b")), name, b"1");
+        assert_eq!(response.problem_code(), "bad_query_value");
     }
-    let answer = named(&mut client, ("POST", "/v1/batch"), "name", b"{}");
-    assert_eq!(answer.problem_code(), "invalid_request");
+    let response = named(&mut client, ("POST", "/v1/batch"), "name", b"{}");
+    assert_eq!(response.problem_code(), "invalid_request");
     assert_eq!(kv::get(&mut client, "/a/b"), None);
 }
 

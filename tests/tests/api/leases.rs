@@ -13,9 +13,9 @@ use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
 fn grant(client: &mut Client, ttl: u64) -> String {
-    let answer = client.post("/v1/leases", &json!({ "ttl": ttl }));
-    assert_eq!(answer.status, 201, "{}", answer.text());
-    let granted = answer.json();
+    let response = client.post("/v1/leases", &json!({ "ttl": ttl }));
+    assert_eq!(response.status, 201, "{}", response.text());
+    let granted = response.json();
     assert_eq!(granted["ttl"], json!(ttl));
     granted["lease"].as_str().expect("a lease").to_owned()
 }
@@ -218,12 +218,12 @@ fn bad_input(client: &mut Client) {
         json!("1"),
         json!(0.5),
     ] {
-        let answer = client.post("/v1/leases", &json!({ "ttl": ttl }));
-        assert_eq!(answer.status, 400, "{ttl}: {}", answer.text());
+        let response = client.post("/v1/leases", &json!({ "ttl": ttl }));
+        assert_eq!(response.status, 400, "{ttl}: {}", response.text());
     }
     for lease in ["0", "", "xyz", "12345678901234567"] {
-        let answer = client.post("/v1/leases", &json!({"ttl": 1, "lease": lease}));
-        assert_eq!(answer.status, 400, "{lease}: {}", answer.text());
+        let response = client.post("/v1/leases", &json!({"ttl": 1, "lease": lease}));
+        assert_eq!(response.status, 400, "{lease}: {}", response.text());
     }
     assert_eq!(
         put_under(client, "/bad/a", "77").problem_code(),
@@ -234,8 +234,8 @@ fn bad_input(client: &mut Client) {
         "bad_query_value"
     );
     let many = json!({"leases": vec!["1"; 10_001]});
-    let answer = client.post("/v1/leases/keepalive", &many);
-    assert_eq!(answer.problem_code(), "too_many_operations");
+    let response = client.post("/v1/leases/keepalive", &many);
+    assert_eq!(response.problem_code(), "too_many_operations");
     assert_eq!(client.get("/v1/leases/1/2/3").status, 404);
     assert_eq!(kv::get(client, "/bad/a"), None);
 }
@@ -269,7 +269,7 @@ fn leases_survive_node_crashes() {
             let puts = keys("other", 12).into_iter();
             let mut put = |key: String| kv::put_once(&mut other, &key, &json!(node), &[]).ok();
             puts.map(&mut put)
-                .all(|answer| answer.is_some_and(|answer| answer.status < 300))
+                .all(|response| response.is_some_and(|response| response.status < 300))
                 .then_some(())
         });
         assert_eq!(
@@ -300,8 +300,8 @@ fn keep_alive(lease: &str, mut clients: Vec<Client>, over: &AtomicBool) -> usize
     let mut gone = 0;
     while !over.load(Ordering::Acquire) {
         for client in &mut clients {
-            if let Ok(answer) = client.request("POST", &target, &[], b"{}") {
-                gone += usize::from(answer.status == 404);
+            if let Ok(response) = client.request("POST", &target, &[], b"{}") {
+                gone += usize::from(response.status == 404);
             }
         }
         pause();
@@ -325,9 +325,9 @@ fn many_leases_expire_at_once() {
         std::thread::spawn(move || {
             let mut lost = 0;
             while !over.load(Ordering::Acquire) {
-                let answer = client.post("/v1/leases/keepalive", &json!({"leases": kept}));
-                if answer.status == 200 {
-                    let kept = answer.json();
+                let response = client.post("/v1/leases/keepalive", &json!({"leases": kept}));
+                if response.status == 200 {
+                    let kept = response.json();
                     let kept = kept["leases"].as_array().expect("leases").clone();
                     lost += kept.iter().filter(|lease| lease["ttl"] == json!(0)).count();
                 }

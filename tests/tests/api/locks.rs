@@ -83,10 +83,10 @@ fn first_come_first_served(cluster: &DevCluster, client: &mut Client) {
             count(&show(client, "q")["waiters"]) == n as usize + 1
         });
     }
-    for answers in waiting {
-        assert!(answers.try_recv().is_err(), "a waiter skipped the queue");
+    for responses in waiting {
+        assert!(responses.try_recv().is_err(), "a waiter skipped the queue");
         release(client, "q", &holder).done();
-        let next = answers
+        let next = responses
             .recv_timeout(LIMIT)
             .expect("the next waiter acquires the lock");
         let next = next.done();
@@ -361,8 +361,8 @@ fn bad_input(client: &mut Client) {
         json!({"lease": "zz"}),
         json!({"unknown": 1}),
     ] {
-        let answer = acquire(client, "bad", &body);
-        assert_eq!(answer.status, 400, "{body}: {}", answer.text());
+        let response = acquire(client, "bad", &body);
+        assert_eq!(response.status, 400, "{body}: {}", response.text());
     }
     let unknown = acquire(client, "bad", &json!({"lease": "77"}));
     assert_eq!(unknown.problem_code(), "lease_not_found");

@@ -197,8 +197,8 @@ fn serve(status: Arc<AtomicU16>) -> u16 {
 fn health_checks_survive_node_failure() {
     let mut cluster = DevCluster::start(Options::nodes(3));
     let mut client = cluster.client(3);
-    let answers = Arc::new(AtomicU16::new(200));
-    let port = serve(answers.clone());
+    let responses = Arc::new(AtomicU16::new(200));
+    let port = serve(responses.clone());
     let closed = {
         let unused = TcpListener::bind("127.0.0.1:0").expect("a port");
         unused.local_addr().expect("an address").port()
@@ -226,15 +226,15 @@ fn health_checks_survive_node_failure() {
     becomes("http", "passing", "HTTP 200");
     becomes("tcp", "passing", "connected");
     becomes("closed", "critical", "refused");
-    answers.store(429, Ordering::Relaxed);
+    responses.store(429, Ordering::Relaxed);
     becomes("http", "warning", "HTTP 429");
-    answers.store(302, Ordering::Relaxed);
+    responses.store(302, Ordering::Relaxed);
     becomes("http", "critical", "HTTP 302");
-    answers.store(503, Ordering::Relaxed);
+    responses.store(503, Ordering::Relaxed);
     becomes("http", "critical", "HTTP 503");
     for (node, status, name) in [(1, 200, "passing"), (2, 429, "warning")] {
         cluster.kill(node);
-        answers.store(status, Ordering::Relaxed);
+        responses.store(status, Ordering::Relaxed);
         becomes("http", name, "HTTP");
         cluster.revive(node);
     }
@@ -264,9 +264,9 @@ fn members_join_in_order() {
     let mut joined = Vec::new();
     for n in 0..3 {
         let body = json!({"ttl": 30, "id": format!("m{n}"), "metadata": {"n": n}});
-        let answer = cluster.client(n % 3 + 1).post("/v1/members/db", &body);
-        assert_eq!(answer.status, 201, "{}", answer.text());
-        joined.push(answer.json());
+        let response = cluster.client(n % 3 + 1).post("/v1/members/db", &body);
+        assert_eq!(response.status, 201, "{}", response.text());
+        joined.push(response.json());
         let message = seen.expect_next();
         assert_eq!(
             (&message["event"], &message["metadata"]["n"]),
@@ -337,10 +337,14 @@ fn single(cluster: &DevCluster, client: &mut Client) {
                 .post_in_background("/v1/barriers/b/wait", json!({"wait": 60}))
         })
         .collect();
-    assert!(waiting.iter().all(|answers| answers.try_recv().is_err()));
+    assert!(
+        waiting
+            .iter()
+            .all(|responses| responses.try_recv().is_err())
+    );
     client.delete("/v1/barriers/b").done();
-    for answers in waiting {
-        answers
+    for responses in waiting {
+        responses
             .recv_timeout(LIMIT)
             .expect("the waiter is released")
             .done();
@@ -361,11 +365,11 @@ fn double(cluster: &DevCluster, client: &mut Client) {
         wait_until("two parties to enter", LIMIT, || {
             client.get("/v1/barriers/d").done()["parties"] == json!(2)
         });
-        assert!(first.iter().all(|answers| answers.try_recv().is_err()));
+        assert!(first.iter().all(|responses| responses.try_recv().is_err()));
         let third = cluster.client(3).post_in_background(target, body.clone());
         let mut parties = Vec::new();
-        for answers in first.iter().chain([&third]) {
-            let entered = answers.recv_timeout(LIMIT).expect("the party enters");
+        for responses in first.iter().chain([&third]) {
+            let entered = responses.recv_timeout(LIMIT).expect("the party enters");
             entered.done();
             parties.push(entered.json());
         }
@@ -379,10 +383,14 @@ fn double(cluster: &DevCluster, client: &mut Client) {
         wait_until("one party to remain", LIMIT, || {
             client.get("/v1/barriers/d").done()["parties"] == json!(1)
         });
-        assert!(leaving.iter().all(|answers| answers.try_recv().is_err()));
+        assert!(
+            leaving
+                .iter()
+                .all(|responses| responses.try_recv().is_err())
+        );
         client.post(leave, &parties[2]).done();
-        for answers in leaving {
-            answers
+        for responses in leaving {
+            responses
                 .recv_timeout(LIMIT)
                 .expect("the party leaves")
                 .done();

@@ -26,9 +26,9 @@ fn transfer(from: u64, to: u64, amount: i64) -> Value {
 }
 
 /// Returns all balances from a read at one revision.
-fn balances(answer: &Value) -> Vec<i64> {
-    let items = answer["results"][0]["get"]["items"].as_array();
-    let items = items.unwrap_or_else(|| panic!("no items in {answer}"));
+fn balances(response: &Value) -> Vec<i64> {
+    let items = response["results"][0]["get"]["items"].as_array();
+    let items = items.unwrap_or_else(|| panic!("no items in {response}"));
     let balance = |item: &Value| item["value"].as_i64().expect("a number");
     items.iter().map(balance).collect()
 }
@@ -51,10 +51,10 @@ impl Teller {
         let count = self.clients.len();
         let client = &mut self.clients[self.turn % count];
         match kv::txn(client, body) {
-            Some((200, answer)) => return Some(answer),
+            Some((200, response)) => return Some(response),
             // Whatever the outcome, the transfer changed both accounts or neither.
             Some((503 | 504 | 409, _)) | None => {}
-            Some((status, answer)) => panic!("{status}: {answer}"),
+            Some((status, response)) => panic!("{status}: {response}"),
         }
         self.turn += 1;
         pause();
@@ -102,15 +102,15 @@ fn total_balance_is_constant_across_crashes() {
     for reader in 0..2 {
         let (mut at, whole) = (Teller::new(&cluster, reader), whole.clone());
         all.push(spawn(&stop, move |_| {
-            let Some(answer) = at.try_txn(&whole) else {
+            let Some(response) = at.try_txn(&whole) else {
                 return false;
             };
-            let found = balances(&answer);
+            let found = balances(&response);
             assert_eq!(found.len() as u64, ACCOUNTS);
             assert_eq!(
                 found.iter().sum::<i64>(),
                 OPENING * ACCOUNTS as i64,
-                "{answer}"
+                "{response}"
             );
             true
         }));
@@ -146,8 +146,8 @@ fn total_balance_is_constant_across_crashes() {
         thread.join().expect("every read sums to the total balance");
     }
     for node in cluster.nodes() {
-        let (_, answer) = kv::txn(&mut cluster.client(node), &whole).expect("the node responds");
-        let total: i64 = balances(&answer).iter().sum();
+        let (_, response) = kv::txn(&mut cluster.client(node), &whole).expect("the node responds");
+        let total: i64 = balances(&response).iter().sum();
         assert_eq!(total, OPENING * ACCOUNTS as i64);
     }
 }
@@ -184,19 +184,19 @@ fn transaction_branches_and_historical_reads() {
     let revision = first["revision"].as_u64().expect("a number");
     for (key, value) in [("/a/b/c", json!("one")), ("/x/y/z", json!({"n": 1}))] {
         let target = format!("{}?revision={revision}", kv::path(key));
-        let answer = client.get(&target);
-        assert_eq!(answer.json()["value"], value, "{key} at its revision");
+        let response = client.get(&target);
+        assert_eq!(response.json()["value"], value, "{key} at its revision");
         let target = format!("{}?revision={}", kv::path(key), revision - 1);
-        let answer = client.get(&target);
+        let response = client.get(&target);
         assert_eq!(
-            answer.problem_code(),
+            response.problem_code(),
             "key_not_found",
             "{key} before its revision"
         );
     }
     let target = format!("{}?revision={}", kv::path("/a/b/c"), 1_u64 << 50);
-    let answer = client.get(&target);
-    assert_eq!(answer.problem_code(), "future_revision");
+    let response = client.get(&target);
+    assert_eq!(response.problem_code(), "future_revision");
 }
 
 #[test]
@@ -229,11 +229,11 @@ fn invalid_transaction_changes_nothing() {
         ),
     ] {
         let text = body.to_string();
-        let answer = client
+        let response = client
             .request("POST", "/v1/txn", &[], text.as_bytes())
             .expect("the node responds");
-        assert_eq!(answer.problem_code(), code, "{text:.200}");
-        assert_eq!(answer.json()["outcome"], json!("not_applied"), "{code}");
+        assert_eq!(response.problem_code(), code, "{text:.200}");
+        assert_eq!(response.json()["outcome"], json!("not_applied"), "{code}");
     }
     let all = kv::list(&mut client, "/");
     assert_eq!(all.len(), 1, "{all:?}");

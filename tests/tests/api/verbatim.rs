@@ -14,20 +14,20 @@ const INDENTED: &str =
 
 fn send(client: &mut Client, (method, target): (&str, &str), body: &[u8]) -> HttpResponse {
     let headers = [("content-type", "application/json")];
-    let answer = client.request(method, target, &headers, body);
-    answer.expect("the node responds")
+    let response = client.request(method, target, &headers, body);
+    response.expect("the node responds")
 }
 
 #[track_caller]
 fn done(client: &mut Client, what: (&str, &str), body: &str) -> String {
-    let answer = send(client, what, body.as_bytes());
+    let response = send(client, what, body.as_bytes());
     assert!(
-        answer.status < 300,
+        response.status < 300,
         "{what:?} {body}: {} {}",
-        answer.status,
-        answer.text()
+        response.status,
+        response.text()
     );
-    answer.text()
+    response.text()
 }
 
 #[test]
@@ -224,9 +224,9 @@ fn comparisons(client: &mut Client) {
         let txn = format!(
             r#"{{"if": [{compare}], "then": [{{"get": {{"key": "same"}}}}], "else": [{{"get": {{"key": "same"}}}}]}}"#
         );
-        let answer: Value =
+        let response: Value =
             serde_json::from_str(&done(client, ("POST", "/v1/txn"), &txn)).expect("JSON");
-        assert_eq!(answer["succeeded"], json!(holds), "{compare}");
+        assert_eq!(response["succeeded"], json!(holds), "{compare}");
     }
 }
 
@@ -264,9 +264,9 @@ fn invalid_json_is_rejected(client: &mut Client) {
                 inside(r#"{"value": "#, "}"),
             ),
         ] {
-            let answer = send(client, what, &body);
-            let text = answer.text();
-            assert_eq!(answer.status, 400, "{what:?}: {text}");
+            let response = send(client, what, &body);
+            let text = response.text();
+            assert_eq!(response.status, 400, "{what:?}: {text}");
             let named = ["UTF-8", "surrogate"]
                 .iter()
                 .any(|cause| text.contains(cause));
@@ -440,13 +440,13 @@ fn other_tags(client: &mut Client) {
         ("PUT", "if-none-match", 200),
     ] {
         let headers = [(condition, "\"42-gzip\""), ("content-type", "text/plain")];
-        let answer = client.request(method, "/v1/kv/tagged", &headers, b"2");
-        let answer = answer.expect("the node responds");
+        let response = client.request(method, "/v1/kv/tagged", &headers, b"2");
+        let response = response.expect("the node responds");
         assert_eq!(
-            answer.status,
+            response.status,
             status,
             "{method} {condition}: {}",
-            answer.text()
+            response.text()
         );
     }
 }

@@ -181,14 +181,19 @@ fn bad_requests(cluster: &DevCluster) {
         ("since=1", "unknown_query_parameter"),
     ];
     for (query, code) in cases {
-        let answer = client.get(&format!("/v1/watch?{query}"));
-        assert_eq!(answer.problem_code(), code, "{query}: {}", answer.text());
+        let response = client.get(&format!("/v1/watch?{query}"));
+        assert_eq!(
+            response.problem_code(),
+            code,
+            "{query}: {}",
+            response.text()
+        );
     }
     for id in ["x", "-1", "18446744073709551615"] {
         let headers = [("last-event-id", id)];
-        let answer = client.request("GET", "/v1/watch", &headers, b"");
-        let answer = answer.expect("the node responds");
-        assert_eq!(answer.problem_code(), "bad_query_value", "{id}");
+        let response = client.request("GET", "/v1/watch", &headers, b"");
+        let response = response.expect("the node responds");
+        assert_eq!(response.problem_code(), "bad_query_value", "{id}");
     }
     let posted = client.post("/v1/watch", &Value::Null);
     assert_eq!(posted.problem_code(), "method_not_allowed");
@@ -309,7 +314,7 @@ fn writer(
             turn += 1;
             let at = turn as usize % clients.len();
             let client = &mut clients[at];
-            let answer = match turn % 5 {
+            let response = match turn % 5 {
                 0 => client.request("DELETE", &kv::path(&key(turn)), &[], b""),
                 1 => {
                     let txn = json!({"then": [
@@ -320,8 +325,8 @@ fn writer(
                 }
                 _ => kv::put_once(client, &key(turn), &json!(turn), &[]),
             };
-            match answer {
-                Ok(answer) if answer.status < 300 || answer.status == 404 => {
+            match response {
+                Ok(response) if response.status < 300 || response.status == 404 => {
                     count.fetch_add(1, Ordering::Relaxed);
                 }
                 Ok(_) | Err(_) => pause(),
@@ -346,9 +351,9 @@ fn owed(
         let mut below = String::new();
         loop {
             let target = format!("{}?history&limit=1000{below}", kv::path(key));
-            let answer = client.get(&target);
-            assert_eq!(answer.status, 200, "{}", answer.text());
-            let page = answer.json();
+            let response = client.get(&target);
+            assert_eq!(response.status, 200, "{}", response.text());
+            let page = response.json();
             let changes = page["changes"].as_array().expect("changes");
             for change in changes {
                 let revision = change["revision"].as_u64().expect("a number");

@@ -9,22 +9,22 @@ use caucus_tests::{DevCluster, Options, ports, report_skip};
 use serde_json::Value;
 
 /// Parses the JSON report and checks that the exit code matches its status.
-fn answer(finished: &Finished) -> Value {
-    let answer: Value = serde_json::from_str(&finished.stdout).expect("JSON");
-    let is_well = answer["status"] == "ok";
+fn respond(finished: &Finished) -> Value {
+    let response: Value = serde_json::from_str(&finished.stdout).expect("JSON");
+    let is_well = response["status"] == "ok";
     assert_eq!(finished.code, Some(i32::from(!is_well)), "{finished:?}");
-    answer
+    response
 }
 
-fn findings(answer: &Value) -> &Vec<Value> {
-    answer["findings"].as_array().expect("findings")
+fn findings(response: &Value) -> &Vec<Value> {
+    response["findings"].as_array().expect("findings")
 }
 
 /// Runs the doctor until it reports a finding that contains all of `expected`.
 fn finds(endpoints: &str, what: &str, severity: &str, expected: &[&str]) {
     wait_until(&format!("{what} {expected:?}"), LIMIT, || {
-        let answer = answer(&run_at(endpoints, "doctor --watch 1 -o json"));
-        findings(&answer).iter().any(|finding| {
+        let response = respond(&run_at(endpoints, "doctor --watch 1 -o json"));
+        findings(&response).iter().any(|finding| {
             let text = format!("{} {}", finding["why"], finding["remedy"]);
             finding["what"] == what
                 && finding["severity"] == severity
@@ -40,8 +40,8 @@ fn doctor_reports_ok_until_a_fault_occurs() {
     // Transient findings from startup take a few seconds to clear.
     let well = wait_for("a healthy cluster", LIMIT, || {
         let finished = run_at(&endpoints, "doctor --watch 1 -o json");
-        let answer = answer(&finished);
-        (answer["status"] == "ok").then_some(answer)
+        let response = respond(&finished);
+        (response["status"] == "ok").then_some(response)
     });
     for what in [
         "cluster",
@@ -76,13 +76,13 @@ fn doctor_reports_ok_until_a_fault_occurs() {
 fn with_a_node_config(dir: &Path) {
     let config = dir.join("caucus.toml");
     let config = config.to_str().expect("the path is valid UTF-8");
-    let answer = answer(&run(&[
+    let response = respond(&run(&[
         "doctor", "--config", config, "--watch", "1", "-o", "json",
     ]));
     for what in ["cluster", "disk here", "disk space here", "open files here"] {
-        let mut findings = findings(&answer).iter();
+        let mut findings = findings(&response).iter();
         let found = findings.find(|finding| finding["what"] == what);
-        let found = found.unwrap_or_else(|| panic!("no finding about {what}: {answer}"));
+        let found = found.unwrap_or_else(|| panic!("no finding about {what}: {response}"));
         assert!(
             what != "cluster" || found["severity"] != "critical",
             "{found}"

@@ -71,7 +71,7 @@ impl<'s> Client<'s> {
             .log
             .begin(recorder, compares, steps.clone(), name.clone());
         let ended = self.send_txn(&body, name.as_deref());
-        let ended = ended.map(|(answer, at)| answered(steps, &answer, at));
+        let ended = ended.map(|(response, at)| answered(steps, &response, at));
         let Some(end) = self.log.end(recorder, begin, ended) else {
             pause();
             return None;
@@ -94,16 +94,16 @@ impl<'s> Client<'s> {
             let at = self.scene.member(self.at);
             let sent = self.nodes[at].try_send_as(name, ("POST", "/v1/txn?timeout=3"), body);
             match sent {
-                Ok(answer) if answer.status == 200 => {
-                    let at = answer.header("caucus-position").map(position);
-                    return TxnCompletion::Answer((answer.json(), at));
+                Ok(response) if response.status == 200 => {
+                    let at = response.header("caucus-position").map(position);
+                    return TxnCompletion::Answer((response.json(), at));
                 }
-                Ok(answer) if answer.json()["outcome"] == "not_applied" => {
+                Ok(response) if response.json()["outcome"] == "not_applied" => {
                     if unknown.is_none() {
-                        return TxnCompletion::NotApplied(answer.text());
+                        return TxnCompletion::NotApplied(response.text());
                     }
                 }
-                Ok(answer) => unknown = Some(answer.text()),
+                Ok(response) => unknown = Some(response.text()),
                 Err(error) => unknown = Some(error.to_string()),
             }
             self.at += 1;
@@ -118,15 +118,15 @@ impl<'s> Client<'s> {
 }
 
 /// Extracts the results of a transaction's steps.
-fn answered(mut steps: Vec<Value>, answer: &Value, at: Option<Position>) -> RecordedResponse {
-    let held = answer["succeeded"].as_bool();
-    if answer["results_forgotten"] == true {
+fn answered(mut steps: Vec<Value>, response: &Value, at: Option<Position>) -> RecordedResponse {
+    let held = response["succeeded"].as_bool();
+    if response["results_forgotten"] == true {
         // The checkers still judge the branch, the revision and the writes.
         steps.retain(|step| step[0] != "r");
     }
     let mut mods = Vec::new();
     if held == Some(true) {
-        let results = answer["results"].as_array().expect("results");
+        let results = response["results"].as_array().expect("results");
         for (step, result) in steps.iter_mut().zip(results) {
             let mut changed = 0;
             if step[0] == "r" {
@@ -138,7 +138,7 @@ fn answered(mut steps: Vec<Value>, answer: &Value, at: Option<Position>) -> Reco
         }
     }
     RecordedResponse {
-        revision: answer["revision"].as_u64(),
+        revision: response["revision"].as_u64(),
         at,
         held,
         steps,

@@ -119,7 +119,7 @@ impl Contender<'_> {
     fn send(&mut self, method: &str, path: &str, body: &Value) -> Option<(u16, Value)> {
         let node = &mut self.nodes[self.scene.member(self.random.below(60) as usize)];
         let sent = node.try_send(method, &format!("/v1/{path}?timeout=3"), body);
-        sent.ok().map(|answer| (answer.status, answer.json()))
+        sent.ok().map(|response| (response.status, response.json()))
     }
 }
 

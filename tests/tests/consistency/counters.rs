@@ -35,15 +35,15 @@ pub(super) fn play(scene: &RunContext, number: u64) {
         let adds = begin["add"] == 1;
         let name = (adds && !turn.is_multiple_of(4)).then_some(&by[..]);
         match client.send_txn(&json!({"then": [step]}), name) {
-            TxnCompletion::Answer((answer, _)) => {
-                let result = &answer["results"][0];
+            TxnCompletion::Answer((response, _)) => {
+                let result = &response["results"][0];
                 let is = match adds {
                     true => result["changed"]["value"].clone(),
                     false => result["get"]["items"][0]["value"].clone(),
                 };
                 let mut end = begin;
                 end["is"] = is.as_u64().unwrap_or(0).into();
-                let revision = answer["revision"].as_u64();
+                let revision = response["revision"].as_u64();
                 scene
                     .recorder
                     .record_event_at(Type::Ok, &by, "counter", end, revision);

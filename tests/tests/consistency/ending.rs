@@ -57,8 +57,8 @@ pub(super) fn await_recovery(servers: &Servers) {
     for node in servers.nodes() {
         let mut client = servers.client(node);
         wait_until("the node to become ready", CONVERGE, || {
-            let answer = client.request("GET", "/readyz", &[], b"");
-            answer.is_ok_and(|answer| answer.status == 200)
+            let response = client.request("GET", "/readyz", &[], b"");
+            response.is_ok_and(|response| response.status == 200)
         });
         wait_until(
             "the leases of the stopped clients to expire",

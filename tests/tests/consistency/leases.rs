@@ -108,10 +108,12 @@ impl Lessee<'_> {
         let (method, target, body) = request;
         let body = body.to_string();
         let sent = self.nodes[at].request(method, target, &[], body.as_bytes());
-        let answer = sent.ok();
-        let done = answer.as_ref().is_some_and(|answer| answer.status < 300);
-        let json = answer.filter(|answer| !answer.body.is_empty());
-        let json = json.map_or(Value::Null, |answer| answer.json());
+        let response = sent.ok();
+        let done = response
+            .as_ref()
+            .is_some_and(|response| response.status < 300);
+        let json = response.filter(|response| !response.body.is_empty());
+        let json = json.map_or(Value::Null, |response| response.json());
         if value["do"] == "look" && done {
             let results = json["results"].as_array().expect("results").iter();
             let seen = results.map(|result| result["get"]["items"][0]["value"].clone());

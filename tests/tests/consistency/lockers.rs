@@ -34,7 +34,7 @@ fn turn(scene: &RunContext, number: u64, node: &mut Client) -> Option<()> {
     let sent = node.try_send("POST", &target, &body);
     let Some(held) = sent
         .ok()
-        .filter(|answer| answer.status == 200)
+        .filter(|response| response.status == 200)
         .map(|a| a.json())
     else {
         scene
@@ -54,7 +54,7 @@ fn turn(scene: &RunContext, number: u64, node: &mut Client) -> Option<()> {
         "then": [{"put": {"key": "/guarded/a", "value": token}}],
     });
     let kind = match kv::txn(node, &step) {
-        Some((200, answer)) if answer["succeeded"] == json!(true) => Type::Ok,
+        Some((200, response)) if response["succeeded"] == json!(true) => Type::Ok,
         Some((200, _)) => Type::Fail,
         _ => Type::Info,
     };
@@ -65,6 +65,6 @@ fn turn(scene: &RunContext, number: u64, node: &mut Client) -> Option<()> {
     let released = node.try_send("POST", &target, &held);
     released
         .ok()
-        .filter(|answer| answer.status < 500)
+        .filter(|response| response.status < 500)
         .map(|_| ())
 }

@@ -66,7 +66,7 @@ const RUN: Duration = Duration::from_secs(60);
 
 /// The results of a run.
 struct ConsistencyReport {
-    answers: usize,
+    responses: usize,
     faults: Vec<NemesisFault>,
     history: History,
 }
@@ -126,7 +126,7 @@ fn play(
         "too few ZooKeeper requests succeeded"
     );
     ConsistencyReport {
-        answers: judge(&saver),
+        responses: judge(&saver),
         faults: done,
         history,
     }
@@ -235,7 +235,7 @@ fn judge(saver: &HistorySaver) -> usize {
     eprintln!(
         "seed {seed}: {} lines, {} responses checked, {} indeterminate writes that were applied",
         history.lines.len(),
-        checked.answers,
+        checked.responses,
         checked.placed
     );
     if !found.is_empty() {
@@ -246,5 +246,5 @@ fn judge(saver: &HistorySaver) -> usize {
             shown.join("\n")
         );
     }
-    checked.answers
+    checked.responses
 }

@@ -96,8 +96,8 @@ fn begin(recorder: &Recorder, steps: Vec<Value>) -> Line {
 /// Sends a request and returns the reply, or `None` if the outcome is unknown.
 async fn call(client: &mut Client, request: Request) -> Option<ZkReply> {
     let seen = client.zxid();
-    let answer = tokio::time::timeout(RESPONSE_TIMEOUT, client.call(request)).await;
-    let reply = answer.ok()?.ok()?;
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.call(request)).await;
+    let reply = response.ok()?.ok()?;
     // The Java client reconnects with the zxid of its last response, and not with the highest one.
     assert!(reply.zxid >= seen, "{reply:?} follows zxid {seen}");
     Some(reply)
@@ -105,7 +105,7 @@ async fn call(client: &mut Client, request: Request) -> Option<ZkReply> {
 
 /// Records the outcome of a write.
 fn written(recorder: &Recorder, begin: Line, reply: Option<&ZkReply>) -> bool {
-    let is_done = |answer: &ZkResponse| match answer {
+    let is_done = |response: &ZkResponse| match response {
         ZkResponse::Multi(done) => done
             .iter()
             .all(|done| matches!(done, MultiStepResult::Applied(..))),
@@ -114,7 +114,7 @@ fn written(recorder: &Recorder, begin: Line, reply: Option<&ZkReply>) -> bool {
     let steps = begin.value.as_array().map_or(0, Vec::len);
     let (kind, rev) = match reply {
         None => (Type::Info, None),
-        Some(reply) if reply.answer.as_ref().is_ok_and(is_done) => {
+        Some(reply) if reply.response.as_ref().is_ok_and(is_done) => {
             (Type::Ok, Some(reply.zxid.cast_unsigned()))
         }
         Some(_) => (Type::Fail, None),
@@ -185,10 +185,10 @@ async fn read(recorder: &Recorder, client: &mut Client, node: u64, synced: bool)
     });
     let mut reply = call(client, get).await;
     if synced && reply.is_some() {
-        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, client.answer()).await;
-        reply = answer.ok().and_then(Result::ok);
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.respond()).await;
+        reply = response.ok().and_then(Result::ok);
     }
-    let known = match reply.as_ref().map(|reply| &reply.answer) {
+    let known = match reply.as_ref().map(|reply| &reply.response) {
         Some(Ok(ZkResponse::Data(Some(data), stat))) => {
             let value: u64 = String::from_utf8_lossy(data).parse().expect("a number");
             Some((Value::from(value), stat.mzxid.cast_unsigned()))

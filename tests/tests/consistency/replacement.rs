@@ -208,8 +208,8 @@ impl HeldLeases {
         let lock = self.lock["lease"].as_str().expect("a lease");
         for lease in self.leases.iter().map(|lease| &**lease).chain([lock]) {
             wait_until("the lease to be revoked", LIMIT, || {
-                let answer = client.request("DELETE", &format!("/v1/leases/{lease}"), &[], b"");
-                answer.is_ok_and(|answer| matches!(answer.status, 200 | 404))
+                let response = client.request("DELETE", &format!("/v1/leases/{lease}"), &[], b"");
+                response.is_ok_and(|response| matches!(response.status, 200 | 404))
             });
         }
     }
@@ -221,9 +221,9 @@ fn key(number: usize) -> String {
 
 fn keep_alive(node: &mut Client, leases: &[&str]) -> Option<Vec<Value>> {
     let request = json!({ "leases": leases });
-    let answer = node
+    let response = node
         .try_send("POST", "/v1/leases/keepalive?timeout=4", &request)
         .ok();
-    let answer = answer.filter(|answer| answer.status == 200)?;
-    answer.json()["leases"].as_array().cloned()
+    let response = response.filter(|response| response.status == 200)?;
+    response.json()["leases"].as_array().cloned()
 }

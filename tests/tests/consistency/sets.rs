@@ -49,10 +49,10 @@ pub(super) fn look(scene: &RunContext, number: u64) {
             "/v1/kv?limit=10000&consistency=global&timeout=3&prefix={}",
             encoded(&prefix)
         );
-        let answer = node.request("GET", &target, &[], b"");
-        match answer.ok().filter(|answer| answer.status == 200) {
-            Some(answer) => {
-                let page = answer.json();
+        let response = node.request("GET", &target, &[], b"");
+        match response.ok().filter(|response| response.status == 200) {
+            Some(response) => {
+                let page = response.json();
                 assert!(page["cursor"].is_null(), "a set fits in one page");
                 let (items, revision) = (items(&page["items"]), page["revision"].as_u64());
                 let all = json!({"prefix": prefix, "items": items});

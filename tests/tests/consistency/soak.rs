@@ -43,13 +43,13 @@ fn soak() {
     let time = Duration::from_secs(number("SOAK_SECONDS").unwrap_or(1));
     let first = number("SOAK_SEED").unwrap_or(1000);
     let begun = Stopwatch::start();
-    let (mut seed, mut answers, mut failed) = (first, 0, Vec::new());
+    let (mut seed, mut responses, mut failed) = (first, 0, Vec::new());
     let mut faults: BTreeMap<&str, u64> = BTreeMap::new();
     while seed == first || begun.elapsed() < time {
         let run_time = RUN.min(time);
         match catch_unwind(AssertUnwindSafe(|| run(seed, &mix(seed), run_time))) {
             Ok(report) => {
-                answers += report.answers;
+                responses += report.responses;
                 for fault in report.faults {
                     *faults.entry(fault.name()).or_default() += 1;
                 }
@@ -59,7 +59,7 @@ fn soak() {
         seed += 1;
     }
     let report = json!({
-        "seeds": [first, seed - 1], "answers": answers, "faults": faults, "failed": failed,
+        "seeds": [first, seed - 1], "answers": responses, "faults": faults, "failed": failed,
         "seconds": begun.elapsed().as_secs(),
     });
     eprintln!("{report}");

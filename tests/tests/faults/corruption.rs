@@ -139,8 +139,8 @@ fn serves(cluster: &mut DevCluster, node: u32) -> bool {
             return Some(false);
         }
         // A node with a stopped replica routes requests, but is not ready.
-        let answer = client.request("GET", "/v1/cluster", &[], b"").ok()?;
-        (answer.status == 200).then_some(true)
+        let response = client.request("GET", "/v1/cluster", &[], b"").ok()?;
+        (response.status == 200).then_some(true)
     })
 }
 
@@ -158,10 +158,10 @@ fn prepared() -> (DevCluster, Vec<Ledger>) {
     let cluster = DevCluster::start(Options::nodes(3).set(NO_REPAIR));
     let load = WriteLoad::start(&cluster, WRITERS);
     load.await_progress(10, LIMIT);
-    let answer = cluster
+    let response = cluster
         .client(VICTIM)
         .request("POST", "/v3/maintenance/defragment", &[], b"{}");
-    assert_eq!(answer.expect("the node responds").status, 200);
+    assert_eq!(response.expect("the node responds").status, 200);
     load.await_progress(20, LIMIT);
     let ledgers = load.finish();
     await_marks(&cluster);

@@ -61,8 +61,8 @@ fn full_disk_rejects_writes_and_serves_other_requests() {
     let mut client = cluster.client(2);
     for number in 0..written {
         let target = kv::path(&filler(number));
-        let answer = settled(|| client.request("DELETE", &target, &[], b""));
-        assert_eq!(answer.status, 200, "{}", answer.text());
+        let response = settled(|| client.request("DELETE", &target, &[], b""));
+        assert_eq!(response.status, 200, "{}", response.text());
         assert_eq!(kv::get(&mut client, &filler(number)), None);
     }
     // The history holds the deleted values until it is compacted.
@@ -108,15 +108,15 @@ fn await_replicas(cluster: &DevCluster, number: u64) {
 /// each accepted key, and returns the number of the rejected key.
 fn fill(client: &mut Client, from: u64, written: impl Fn(u64)) -> u64 {
     for number in from..from + 2000 {
-        let answer = settled(|| put(client, number));
-        match answer.status {
+        let response = settled(|| put(client, number));
+        match response.status {
             200 | 201 => written(number),
             507 => {
-                assert_eq!(answer.problem_code(), "no_space");
-                assert_eq!(answer.json()["outcome"], "not_applied");
+                assert_eq!(response.problem_code(), "no_space");
+                assert_eq!(response.json()["outcome"], "not_applied");
                 return number;
             }
-            status => panic!("{number}: {status} {}", answer.text()),
+            status => panic!("{number}: {status} {}", response.text()),
         }
     }
     panic!("2000 writes of 64 KiB fit on {DISK}");
@@ -127,7 +127,7 @@ fn fill(client: &mut Client, from: u64, written: impl Fn(u64)) -> u64 {
 fn await_room(client: &mut Client, from: u64) -> u64 {
     for number in from..from + DIRECTORIES {
         wait_until("writes to resume", LIMIT, || {
-            put(client, number).is_ok_and(|answer| [200, 201].contains(&answer.status))
+            put(client, number).is_ok_and(|response| [200, 201].contains(&response.status))
         });
     }
     from + DIRECTORIES
@@ -140,8 +140,8 @@ fn put(client: &mut Client, number: u64) -> std::io::Result<HttpResponse> {
 /// Retries until the response is final or reports a full disk. A write with an unknown outcome is simply resent.
 fn settled(mut poll: impl FnMut() -> std::io::Result<HttpResponse>) -> HttpResponse {
     wait_for("a final response", LIMIT, || {
-        let answer = poll().expect("the node responds");
-        (answer.status == 507 || !answer.is_retryable()).then_some(answer)
+        let response = poll().expect("the node responds");
+        (response.status == 507 || !response.is_retryable()).then_some(response)
     })
 }
 
@@ -206,8 +206,8 @@ fn await_metric(cluster: &DevCluster, node: u32, name: &str, value: f64) {
 /// Writes keys that must all succeed. A busy machine may delay a write, but `no_space` fails the test.
 fn put_all(client: &mut Client, numbers: std::ops::Range<u64>) {
     for number in numbers {
-        let answer = settled(|| put(client, number));
-        assert!([200, 201].contains(&answer.status), "{}", answer.text());
+        let response = settled(|| put(client, number));
+        assert!([200, 201].contains(&response.status), "{}", response.text());
     }
 }
 

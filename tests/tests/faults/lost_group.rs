@@ -219,7 +219,7 @@ fn create_znode(address: &str) {
     runtime.block_on(async {
         let mut client = ZkClient::open(&address, 40_000).await.expect("a session");
         let reply = client.call(request).await.expect("a response");
-        reply.answer.expect("the znode is created");
+        reply.response.expect("the znode is created");
     });
 }
 

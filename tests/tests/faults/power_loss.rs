@@ -225,8 +225,8 @@ fn b3_power_loss_during_compaction_does_not_roll_back_revisions() {
     );
 }
 
-fn revision(answer: &Value) -> u64 {
-    answer["revision"].as_u64().expect("a number")
+fn revision(response: &Value) -> u64 {
+    response["revision"].as_u64().expect("a number")
 }
 
 /// The results that the cluster has acknowledged so far.
@@ -336,16 +336,16 @@ fn compact(client: &mut Client, shared_progress: &Mutex<CompactionProgress>) -> 
     note(&|shared_progress| shared_progress.revision = shared_progress.revision.max(written));
     let least = written.saturating_sub(KEPT).max(1);
     let body = json!({"revision": least}).to_string();
-    let answer = client
+    let response = client
         .request("POST", "/v1/compact", &[], body.as_bytes())
         .ok()?;
-    if answer.status == 200 {
+    if response.status == 200 {
         note(&|shared_progress| shared_progress.compacted = shared_progress.compacted.max(least));
     }
-    let answer = client
+    let response = client
         .request("POST", "/v3/maintenance/defragment", &[], b"{}")
         .ok()?;
-    if answer.status == 200 {
+    if response.status == 200 {
         note(&|shared_progress| shared_progress.defragmented += 1);
     }
     Some(())

@@ -49,13 +49,13 @@ fn cluster_with_two_slow_disks_of_three_stays_available() {
     cluster.kill(GOOD);
     let mut client = cluster.client(SLOW[0]);
     wait_until("new leaders", LIMIT, || {
-        let answer = client.request("GET", "/readyz", &[], b"");
-        answer.is_ok_and(|answer| answer.status == 200)
+        let response = client.request("GET", "/readyz", &[], b"");
+        response.is_ok_and(|response| response.status == 200)
     });
     // A leader with a slow disk may lose its leadership again.
     wait_until("a write", LIMIT, || {
         let put = kv::put_once(&mut client, "/slow/last", &json!("still there"), &[]);
-        put.is_ok_and(|answer| answer.status < 300)
+        put.is_ok_and(|response| response.status < 300)
     });
     drop(slowed);
 }

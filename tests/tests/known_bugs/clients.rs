@@ -103,7 +103,7 @@ impl<'s> Client<'s> {
         });
         let begin = self.log.begin(self.recorder, compares, steps.clone(), None);
         let ended = self.send_txn(&body, &steps);
-        let ended = ended.map(|answer| answered(steps, &answer));
+        let ended = ended.map(|response| answered(steps, &response));
         self.log.end(self.recorder, begin, ended)?.rev
     }
 
@@ -138,8 +138,8 @@ impl<'s> Client<'s> {
                 step[2] = elements(&text);
             }
         }
-        let whole = |answer: &Value, steps| RecordedResponse {
-            revision: Some(revision(answer)),
+        let whole = |response: &Value, steps| RecordedResponse {
+            revision: Some(revision(response)),
             steps,
             ..RecordedResponse::default()
         };
@@ -148,10 +148,10 @@ impl<'s> Client<'s> {
         }
         let body = json!({"compare": compares, "success": puts});
         match self.send_txn(&body, &steps) {
-            TxnCompletion::Answer(answer) if answer["succeeded"] != json!(true) => {
+            TxnCompletion::Answer(response) if response["succeeded"] != json!(true) => {
                 TxnCompletion::NotApplied("a concurrent write changed the list".to_owned())
             }
-            ended => ended.map(|answer| whole(&answer, steps)),
+            ended => ended.map(|response| whole(&response, steps)),
         }
     }
 
@@ -159,7 +159,7 @@ impl<'s> Client<'s> {
     fn send_txn(&mut self, body: &Value, steps: &[Value]) -> TxnCompletion<Value> {
         let at = self.at % self.members.len();
         let ended = match self.members[at].call("kv/txn", body) {
-            Ok(answer) => return TxnCompletion::Answer(answer),
+            Ok(response) => return TxnCompletion::Answer(response),
             // A read-only transaction changes nothing, whatever its outcome.
             Err(Failed::Unknown(why)) if steps.iter().any(|step| step[0] != "r") => {
                 TxnCompletion::Unknown(why)

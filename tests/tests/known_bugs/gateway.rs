@@ -29,8 +29,8 @@ pub(super) fn number(value: &Value) -> u64 {
 }
 
 /// Returns the revision in a response header.
-pub(super) fn revision(answer: &Value) -> u64 {
-    number(&answer["header"]["revision"])
+pub(super) fn revision(response: &Value) -> u64 {
+    number(&response["header"]["revision"])
 }
 
 /// Returns the range `[key, end)` of all keys with a prefix.
@@ -76,8 +76,8 @@ impl EtcdGatewayClient {
             .client
             .request("POST", &target, &headers, body.to_string().as_bytes());
         match sent {
-            Ok(answer) if answer.status == 200 => Ok(answer.json()),
-            Ok(answer) => Err(Failed::Unknown(answer.text())),
+            Ok(response) if response.status == 200 => Ok(response.json()),
+            Ok(response) => Err(Failed::Unknown(response.text())),
             // Only a connection attempt can be refused, so nothing was sent.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 Err(Failed::Never(error.to_string()))
@@ -103,7 +103,7 @@ impl GatewayWatchStream {
     pub(super) fn open(address: &str, requests: &[Value]) -> io::Result<GatewayWatchStream> {
         let body: String = requests.iter().map(Value::to_string).collect();
         let opened = ResponseLines::open(address, ("POST", "/v3/watch"), &[], body.as_bytes())?;
-        let mut stream = opened.map_err(|answer| io::Error::other(answer.text()))?;
+        let mut stream = opened.map_err(|response| io::Error::other(response.text()))?;
         stream.set_response_timeout(Duration::from_secs(5));
         Ok(GatewayWatchStream { stream })
     }

@@ -36,8 +36,8 @@ fn call(
         "renew" => ("lease/keepalive", json!({"ID": lease})),
         _ => ("lease/grant", json!({"ID": lease, "TTL": TTL_S})),
     };
-    let mut answer = match gateway.call(path, &body) {
-        Ok(answer) => answer,
+    let mut response = match gateway.call(path, &body) {
+        Ok(response) => response,
         Err(Failed::Never(_)) => {
             recorder.record_event(Type::Fail, &by, "lease", record);
             return None;
@@ -48,9 +48,9 @@ fn call(
         }
     };
     if what == "renew" {
-        answer = answer["result"].take();
+        response = response["result"].take();
     }
-    let ttl = number(&answer["TTL"]);
+    let ttl = number(&response["TTL"]);
     let mut response_record = record;
     match ttl {
         0 => response_record["gone"] = Value::from(true),

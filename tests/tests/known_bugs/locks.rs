@@ -47,8 +47,8 @@ impl Holder {
         let put = json!({"request_put": {"key": encode("/guarded"), "value": encode(&token)}});
         let compares = if guarded { vec![compare] } else { vec![] };
         let body = json!({"compare": compares, "success": [put]});
-        let answer = gateway.must("kv/txn", &body);
-        let kind = match answer["succeeded"] == json!(true) {
+        let response = gateway.must("kv/txn", &body);
+        let kind = match response["succeeded"] == json!(true) {
             true => Type::Ok,
             false => Type::Fail,
         };

@@ -109,10 +109,10 @@ impl Members {
     /// Waits until a member is ready and returns its member id.
     fn serves(&self, member: usize) -> Value {
         let mut gateway = EtcdGatewayClient::new(&self.address(member));
-        let mut answer = wait_for("an etcd member to become ready", LIMIT, || {
+        let mut response = wait_for("an etcd member to become ready", LIMIT, || {
             gateway.call("kv/range", &json!({"key": "YQ=="})).ok()
         });
-        answer["header"]["member_id"].take()
+        response["header"]["member_id"].take()
     }
 
     /// Kills a member with SIGKILL.

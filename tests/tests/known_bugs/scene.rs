@@ -25,7 +25,7 @@ impl Drop for EndRunOnDrop<'_> {
 /// Runs all checkers and returns their violations. Saves the history if there are any.
 pub(super) fn judge(what: &str, history: &History) -> Vec<Violation> {
     let checked = caucus_history::check(history);
-    let (found, answers) = (checked.violations, checked.answers);
+    let (found, responses) = (checked.violations, checked.responses);
     let lines = history.lines.len();
     let violations = found.len();
     let seconds = history
@@ -33,7 +33,7 @@ pub(super) fn judge(what: &str, history: &History) -> Vec<Violation> {
         .last()
         .map_or(0, |last| last.time / 1_000_000_000);
     eprintln!(
-        "{what}: {seconds} s, {lines} lines, {answers} responses checked, {violations} violations"
+        "{what}: {seconds} s, {lines} lines, {responses} responses checked, {violations} violations"
     );
     if !found.is_empty() {
         let dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));

@@ -116,8 +116,8 @@ impl Machines {
     }
 
     fn cluster(&self, machine: usize) -> Value {
-        let answer = self.client(machine).request("GET", "/v1/cluster", &[], b"");
-        answer.expect("the node responds").json()
+        let response = self.client(machine).request("GET", "/v1/cluster", &[], b"");
+        response.expect("the node responds").json()
     }
 }
 
@@ -204,8 +204,8 @@ fn node_without_router_role_rejects_requests_and_serves_probes() {
     (0..2).for_each(|machine| machines.await_ready(machine));
     let mut client = machines.client(1);
     let mut send_request = |method, target, headers: &[(&str, &str)]| {
-        let answer = client.request(method, target, headers, b"x");
-        answer.expect("the node responds to every request")
+        let response = client.request(method, target, headers, b"x");
+        response.expect("the node responds to every request")
     };
     for (target, word) in [
         ("/healthz", "ok"),
@@ -214,25 +214,29 @@ fn node_without_router_role_rejects_requests_and_serves_probes() {
         ("/health", "\"true\""),
         ("/metrics", "caucus_engine_disk_bytes"),
     ] {
-        let answer = send_request("GET", target, &[]);
-        assert_eq!(answer.status, 200, "{target}");
-        assert!(answer.text().contains(word), "{target}: {}", answer.text());
+        let response = send_request("GET", target, &[]);
+        assert_eq!(response.status, 200, "{target}");
+        assert!(
+            response.text().contains(word),
+            "{target}: {}",
+            response.text()
+        );
     }
     for (method, target) in [
         ("PUT", "/v1/kv/a"),
         ("GET", "/v1/cluster"),
         ("POST", "/healthz"),
     ] {
-        let answer = send_request(method, target, &[("content-type", "text/plain")]);
-        assert_eq!(answer.status, 503, "{method} {target}");
-        let problem = answer.json();
+        let response = send_request(method, target, &[("content-type", "text/plain")]);
+        assert_eq!(response.status, 503, "{method} {target}");
+        let problem = response.json();
         assert_eq!(problem["code"], "unavailable");
         let detail = problem["detail"].as_str().expect("a text");
         assert!(detail.contains("`router`"), "{detail}");
     }
     let call = [("content-type", "application/grpc")];
-    let answer = send_request("POST", "/etcdserverpb.KV/Range", &call);
-    assert_eq!(answer.header("grpc-status"), Some("14"));
+    let response = send_request("POST", "/etcdserverpb.KV/Range", &call);
+    assert_eq!(response.header("grpc-status"), Some("14"));
     (0..2).for_each(|machine| machines.stop(machine));
 }
 

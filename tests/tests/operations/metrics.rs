@@ -412,8 +412,8 @@ fn strange(client: &mut Client, name: &str) {
         (name, format!("/{name}"), &[]),
         ("GET", "/metrics".to_owned(), &[]),
     ] {
-        let answer = client.request(method, &target, headers, b"x");
-        answer.expect("the node responds");
+        let response = client.request(method, &target, headers, b"x");
+        response.expect("the node responds");
     }
 }
 

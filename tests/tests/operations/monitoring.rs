@@ -87,9 +87,9 @@ impl Prometheus {
     }
 
     fn get_json(&mut self, target: &str) -> Value {
-        let answer = self.client.request("GET", target, &[], b"");
-        let answer = answer.ok().filter(|answer| answer.status == 200);
-        answer.map_or(Value::Null, |answer| answer.json()["data"].clone())
+        let response = self.client.request("GET", target, &[], b"");
+        let response = response.ok().filter(|response| response.status == 200);
+        response.map_or(Value::Null, |response| response.json()["data"].clone())
     }
 
     /// Whether a query returns any result.

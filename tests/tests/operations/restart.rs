@@ -64,12 +64,13 @@ impl RestartClients<'_> {
         &self,
         at: usize,
         what: &str,
-        answer: io::Result<HttpResponse>,
+        response: io::Result<HttpResponse>,
     ) -> Result<bool, String> {
-        let answer = answer.map_err(|error| format!("{what} at {}: {error}", self.address(at)))?;
-        match answer.status {
-            200 | 201 => Ok(answer.header("connection") == Some("close")),
-            status => Err(format!("{what}: {status} {}", answer.text())),
+        let response =
+            response.map_err(|error| format!("{what} at {}: {error}", self.address(at)))?;
+        match response.status {
+            200 | 201 => Ok(response.header("connection") == Some("close")),
+            status => Err(format!("{what}: {status} {}", response.text())),
         }
     }
 

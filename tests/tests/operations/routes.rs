@@ -60,11 +60,11 @@ fn a_rule_spreads_a_directory_that_has_no_keys_yet() {
 }
 
 fn refused(client: &mut Client, route: &str) {
-    let answer = client.delete(route);
-    assert_eq!(answer.problem_code(), "prefix_not_empty");
+    let response = client.delete(route);
+    assert_eq!(response.problem_code(), "prefix_not_empty");
     let kept = json!({ "rule": "key" });
-    let answer = client.put("/v1/routes?prefix=/kept/", &kept);
-    assert_eq!(answer.problem_code(), "prefix_not_empty");
+    let response = client.put("/v1/routes?prefix=/kept/", &kept);
+    assert_eq!(response.problem_code(), "prefix_not_empty");
     // No key has moved, and requests still succeed.
     assert_eq!(value(client, "/kept/1"), json!("a"));
     kv::put(client, "/kept/2", &json!("b"));
@@ -83,8 +83,8 @@ fn refused(client: &mut Client, route: &str) {
             "other_version",
         ),
     ] {
-        let answer = client.put(&format!("/v1/routes{path}"), &body);
-        assert_eq!(answer.problem_code(), code, "{path} {body}");
+        let response = client.put(&format!("/v1/routes{path}"), &body);
+        assert_eq!(response.problem_code(), code, "{path} {body}");
     }
 }
 
@@ -93,8 +93,8 @@ fn commands(cluster: &DevCluster) {
     let caucus = |args: &[&str]| {
         let place = ["--endpoints", &endpoints, "-o", "json"];
         let done = run(&[&place[..], args].concat());
-        let answer: Value = serde_json::from_str(&done.stdout).unwrap_or_default();
-        (done.code, answer)
+        let response: Value = serde_json::from_str(&done.stdout).unwrap_or_default();
+        (done.code, response)
     };
     let (code, set) = caucus(&["route", "set", "/tenants/", "segments", "3"]);
     assert_eq!(code, Some(0), "{set}");

@@ -109,8 +109,8 @@ fn invalid_requests_change_nothing(fixture: &mut SplitFixture) {
         json!({"action": "split", "prefix": PREFIX, "at": [format!("{PREFIX}{}", "k".repeat(300))]}),
         json!({"action": "split", "prefix": PREFIX, "at": [key(10)], "to": 999}),
     ] {
-        let answer = fixture.client.post("/v1/splits", &body);
-        let (status, code) = (answer.status, answer.problem_code());
+        let response = fixture.client.post("/v1/splits", &body);
+        let (status, code) = (response.status, response.problem_code());
         assert!((400..500).contains(&status), "{body}: {status} {code}");
     }
     let after = fixture.client.get("/v1/splits").done();

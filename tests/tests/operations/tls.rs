@@ -213,14 +213,14 @@ fn new_certificates(cluster: &DevCluster, files: &Files<'_>) {
         open.write_all(request)
             .await
             .expect("the connection is still open");
-        let mut answer = Vec::new();
-        open.read_to_end(&mut answer)
+        let mut response = Vec::new();
+        open.read_to_end(&mut response)
             .await
             .expect("failed to read the response");
         assert!(
-            answer.starts_with(b"HTTP/1.1 200"),
+            response.starts_with(b"HTTP/1.1 200"),
             "{}",
-            String::from_utf8_lossy(&answer)
+            String::from_utf8_lossy(&response)
         );
     });
 }

@@ -28,9 +28,9 @@ fn take(collector: &TcpListener) -> (String, Vec<u8>) {
             .expect("a number")
     ];
     reader.read_exact(&mut body).expect("a body");
-    let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+    let response = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
     (&stream)
-        .write_all(answer)
+        .write_all(response)
         .expect("failed to write the response");
     (lines.swap_remove(0), body)
 }
@@ -46,8 +46,8 @@ fn request_joins_the_trace_of_its_client() {
     kv::put(&mut client, "/a", &1.into());
     let parent = format!("00-{TRACE}-00f067aa0ba902b7-01");
     let headers = [("traceparent", &*parent)];
-    let answer = kv::put_once(&mut client, "/b", &2.into(), &headers).expect("the node responds");
-    assert_eq!(answer.status, 201);
+    let response = kv::put_once(&mut client, "/b", &2.into(), &headers).expect("the node responds");
+    assert_eq!(response.status, 201);
     let (path, body) = take(&collector);
     assert_eq!(path, "post /v1/traces http/1.1");
     let has = |part: &[u8]| {

@@ -62,18 +62,18 @@ fn one_survivor_of_three_is_restored_with_its_users() {
     fs::write(path("key"), "k".repeat(32)).expect("a key file");
 
     process::run(&recover(&format!("{data}/backup"))[..]).fails(2, &["must stay unchanged"]);
-    let answer = |input| process::feed(&mut process::command(&recover(&path("asked"))[..]), input);
-    answer(b"").assert_stderr(2, &["add --yes"]);
-    answer(b"n\n").assert_stderr(1, &["no backup was written"]);
-    answer(b"y\n").succeeds();
-    answer(b"y\n").fails(2, &["already contains the backup"]);
+    let respond = |input| process::feed(&mut process::command(&recover(&path("asked"))[..]), input);
+    respond(b"").assert_stderr(2, &["add --yes"]);
+    respond(b"n\n").assert_stderr(1, &["no backup was written"]);
+    respond(b"y\n").succeeds();
+    respond(b"y\n").fails(2, &["already contains the backup"]);
     // A crash leaves parts without a manifest, which are no backup.
     let written = fingerprint(Path::new(&path("asked"))).into_keys();
     let manifest = written
         .into_iter()
         .find(|file| file.ends_with("manifest.json"));
     fs::remove_file(manifest.expect("a manifest")).expect("a deletion");
-    answer(b"y\n").succeeds();
+    respond(b"y\n").succeeds();
     process::run(&["backup", "verify", &path("asked")]).succeeds();
 
     let mut runbook = Runbook::section("Majority of nodes lost");

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use caucus_sdk::{Ask, Endpoints};
+use caucus_sdk::{ApiRequest, Endpoints};
 use caucus_tls::{ClientFiles, Connector};
 use http::Method;
 use tokio::time::timeout;
@@ -56,6 +56,6 @@ async fn serves_plaintext(authority: &str) -> bool {
     let Ok(endpoints) = Endpoints::new(&[format!("http://{authority}")], PROBE_TIMEOUT) else {
         return false;
     };
-    let request = Ask::new(Method::GET, "/version".to_owned());
+    let request = ApiRequest::new(Method::GET, "/version".to_owned());
     endpoints.attempt(0, &request).await.is_ok()
 }

@@ -11,7 +11,7 @@ use clap::{ArgGroup, Subcommand, ValueEnum};
 use serde::de::DeserializeOwned;
 
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
+use crate::endpoints::ApiRequest;
 use crate::fatal::Fatal;
 use crate::kv::encoded;
 use crate::notice;
@@ -349,7 +349,7 @@ fn key_prefix(argument: &str) -> &str {
 /// Prints the list that `select` takes from the response, one item per line.
 async fn print_list<T: DeserializeOwned>(
     target: &ClientArgs,
-    request: &Ask,
+    request: &ApiRequest,
     select: fn(T) -> Json,
 ) -> Result<(), Fatal> {
     let response = target.cluster.connect()?.send_for(request).await?;

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::endpoints::{Ask, Cluster};
+use crate::endpoints::{ApiRequest, Cluster};
 use crate::fatal::Fatal;
 use crate::output::OutputFormat;
 
@@ -20,19 +20,19 @@ pub struct ClientArgs {
 
 impl ClientArgs {
     /// Sends one request and returns the response.
-    pub(crate) async fn fetch(&self, request: &Ask) -> Result<Value, Fatal> {
+    pub(crate) async fn fetch(&self, request: &ApiRequest) -> Result<Value, Fatal> {
         Ok(self.cluster.connect()?.send_for_json(request).await?)
     }
 
     /// Sends a write with a unique idempotency key, so that it can be retried, and prints the response.
-    pub(crate) async fn change(&self, request: Ask) -> Result<(), Fatal> {
+    pub(crate) async fn change(&self, request: ApiRequest) -> Result<(), Fatal> {
         let request = request.with_key_fallback();
         let response = self.cluster.client()?.once_for_text(request).await?;
         self.output.print(&response)
     }
 
     /// Sends one request and prints the response.
-    pub(crate) async fn print(&self, request: &Ask) -> Result<(), Fatal> {
+    pub(crate) async fn print(&self, request: &ApiRequest) -> Result<(), Fatal> {
         let response = self.cluster.connect()?.send_for_text(request).await?;
         self.output.print(&response)
     }

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 pub use caucus_process::listed;
-pub use caucus_sdk::{Ask, Endpoints, Error, Problem};
+pub use caucus_sdk::{ApiRequest, Endpoints, Error, Problem};
 use caucus_sdk::{ClientConfig, ClientFiles};
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, FromArgMatches};

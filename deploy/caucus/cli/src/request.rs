@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use caucus_api::limits::REQUEST_BYTES_MAX;
-use caucus_sdk::{Ask, encoded};
+use caucus_sdk::{ApiRequest, encoded};
 use hyper::Method;
 use serde::Serialize;
 
@@ -20,20 +20,20 @@ pub(crate) fn check_size(what: &str, bytes: usize) -> Result<(), Fatal> {
     }
 }
 
-pub(crate) fn get(path: impl Into<String>) -> Ask {
-    Ask::new(Method::GET, path.into())
+pub(crate) fn get(path: impl Into<String>) -> ApiRequest {
+    ApiRequest::new(Method::GET, path.into())
 }
 
-pub(crate) fn delete(path: impl Into<String>) -> Ask {
-    Ask::new(Method::DELETE, path.into())
+pub(crate) fn delete(path: impl Into<String>) -> ApiRequest {
+    ApiRequest::new(Method::DELETE, path.into())
 }
 
-pub(crate) fn post(path: impl Into<String>, json: impl Display) -> Ask {
-    Ask::new(Method::POST, path.into()).body(json.to_string())
+pub(crate) fn post(path: impl Into<String>, json: impl Display) -> ApiRequest {
+    ApiRequest::new(Method::POST, path.into()).body(json.to_string())
 }
 
-pub(crate) fn put(path: impl Into<String>, json: impl Display) -> Ask {
-    Ask::new(Method::PUT, path.into()).body(json.to_string())
+pub(crate) fn put(path: impl Into<String>, json: impl Display) -> ApiRequest {
+    ApiRequest::new(Method::PUT, path.into()).body(json.to_string())
 }
 
 /// Returns the JSON text of a request's body.

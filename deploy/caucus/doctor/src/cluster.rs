@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_cli::endpoints::{self, Ask, Endpoints, Error};
+use caucus_cli::endpoints::{self, ApiRequest, Endpoints, Error};
 use caucus_cli::fatal::Fatal;
 use caucus_http_types::accounts::Auth;
 use caucus_http_types::cluster::{Cluster, ClusterStatus, NodeInfo, NodeState};
@@ -79,7 +79,7 @@ fn unexamined(error: &Error) -> Finding {
 }
 
 async fn get<T: DeserializeOwned>(endpoints: &Endpoints, path: &str) -> Result<T, Error> {
-    let request = Ask::new(Method::GET, path.to_owned()).fail_fast();
+    let request = ApiRequest::new(Method::GET, path.to_owned()).fail_fast();
     endpoints.send_for(&request).await
 }
 

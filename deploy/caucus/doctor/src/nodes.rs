@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_cli::endpoints::{Ask, Cluster, SignIn, TlsArgs};
+use caucus_cli::endpoints::{ApiRequest, Cluster, SignIn, TlsArgs};
 use caucus_http_types::cluster::NodeInfo;
 use futures::future::join_all;
 use hyper::Method;
@@ -85,7 +85,7 @@ pub(super) async fn scrape(
         sign_in: SignIn::default(),
     };
     let endpoints = node.connect().map_err(|fatal| fatal.message)?;
-    let request = Ask::new(Method::GET, "/metrics".to_owned()).fail_fast();
+    let request = ApiRequest::new(Method::GET, "/metrics".to_owned()).fail_fast();
     let sent = begun.elapsed().as_secs_f64();
     let response = endpoints.send(&request).await;
     let uncertain = (begun.elapsed().as_secs_f64() - sent) / 2.0;

@@ -141,8 +141,8 @@ impl Dispatch {
             return fail(&link, &frame, Code::Unavailable, message, String::new());
         };
         tokio::spawn(async move {
-            let answer = Box::new(checker.handle(step).await);
-            respond(&link, &frame, PlacementResponseBody::Consistency(answer));
+            let response = Box::new(checker.handle(step).await);
+            respond(&link, &frame, PlacementResponseBody::Consistency(response));
             drop(permit);
         });
     }

@@ -42,9 +42,17 @@ pub(crate) async fn check_cluster(
     if !newest.as_ref().is_some_and(is_joinable) {
         // That replica may be empty, or the only one that has missed the upgrade.
         let addrs = client.addrs();
-        let limit = deadline.saturating_duration_since(Instant::now()).min(2 * MAP_WAIT);
-        let calls = addrs.iter().map(|addr| client.call_replica(addr, request.clone(), limit));
-        let maps = join_all(calls).await.into_iter().flatten().filter_map(map_of);
+        let limit = deadline
+            .saturating_duration_since(Instant::now())
+            .min(2 * MAP_WAIT);
+        let calls = addrs
+            .iter()
+            .map(|addr| client.call_replica(addr, request.clone(), limit));
+        let maps = join_all(calls)
+            .await
+            .into_iter()
+            .flatten()
+            .filter_map(map_of);
         newest = maps.chain(newest).max_by_key(ClusterMap::epoch);
     }
     let last = match newest {

@@ -225,7 +225,9 @@ impl OfflineRecovery {
     /// Earlier releases record cross-group transactions only in the Raft log, which may have been purged.
     fn warn_of_unrecorded_transactions(&mut self) {
         let map = self.map();
-        if map.is_some_and(|map| caucus_state::indexes_cross_group_transactions(map.pending().level)) {
+        if map
+            .is_some_and(|map| caucus_state::indexes_cross_group_transactions(map.pending().level))
+        {
             return;
         }
         let purged = self

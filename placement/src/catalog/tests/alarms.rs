@@ -15,10 +15,10 @@ fn an_alarm_needs_level_10() {
     let activate = || Command::decode(&activate.encode()).unwrap();
     let needed = 10;
     let (mut catalog, level) = (registered(), needed - 1);
-    assert!(catalog.apply(Command::RaiseLevel(level)).answer.is_ok());
-    let refused = catalog.apply(activate()).answer;
+    assert!(catalog.apply(Command::RaiseLevel(level)).response.is_ok());
+    let refused = catalog.apply(activate()).response;
     assert_eq!(refused, Err(Refusal::Level { needed, level }));
-    assert!(catalog.apply(Command::RaiseLevel(needed)).answer.is_ok());
-    assert!(catalog.apply(activate()).answer.is_ok());
+    assert!(catalog.apply(Command::RaiseLevel(needed)).response.is_ok());
+    assert!(catalog.apply(activate()).response.is_ok());
     assert_eq!(catalog.accounts().alarms(), [alarm]);
 }

@@ -10,7 +10,7 @@ use super::splits::{PREFIX, cluster, done, finish, owners, set, split_move, targ
 use super::*;
 use crate::planner::{PlannerLimits, Weights};
 use crate::scheduler::tests::healthy;
-use crate::scheduler::{Constraints, Decision, Health, Hold, Policy, admit, schedule};
+use crate::scheduler::{Constraints, Decision, Health, Policy, WaitReason, admit, schedule};
 use crate::split_tracker::{SplitConditions, SplitTracker};
 
 /// A cluster whose only load is spread evenly over the keys `a` to `z` of one directory.
@@ -187,7 +187,10 @@ fn group_without_disk_space_gets_no_range_and_delays_no_other() {
     let decisions = schedule(&catalog, &cluster.health(), PlannerLimits::default());
     let mut moves = decisions.iter();
     let first = moves.find(|it| it.proposal.policy == Policy::Ranges);
-    assert_eq!(first.unwrap().hold, Some(Hold::NoSpace(GroupId(2))));
+    assert_eq!(
+        first.unwrap().wait_reason,
+        Some(WaitReason::NoSpace(GroupId(2)))
+    );
 }
 
 #[test]

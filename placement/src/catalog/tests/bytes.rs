@@ -178,7 +178,7 @@ fn level_2_catalog() {
             from: Some(NodeId(2)),
         }),
     ] {
-        apply(&mut catalog, command).answer.unwrap();
+        apply(&mut catalog, command).response.unwrap();
     }
     let bytes = hex(&catalog.encode());
     let added = "7a0808011001180a20058001028a0101019001019a010105";

@@ -16,11 +16,11 @@ const LEVEL: u32 = 12;
 
 fn run(catalog: &mut Catalog, command: Command) -> Result<(), Refusal> {
     let before = catalog.clone();
-    let answer = catalog
+    let response = catalog
         .apply(Command::decode(&command.encode()).unwrap())
-        .answer;
-    assert!(answer.is_ok() || *catalog == before, "{answer:?}");
-    answer.map(drop)
+        .response;
+    assert!(response.is_ok() || *catalog == before, "{response:?}");
+    response.map(drop)
 }
 
 fn follow(driver: u64, command: FollowCommand) -> Command {
@@ -175,7 +175,7 @@ fn a_survivor_that_missed_the_demotion_adopts_its_ceiling() {
         accounts: lost.accounts().delta(0).encode_to_vec().into(),
         ..CatalogRecovery::default()
     }));
-    assert!(outcome.answer.is_ok() && outcome.changed.ceiling);
+    assert!(outcome.response.is_ok() && outcome.changed.ceiling);
     assert_eq!(survivor.ceiling(), Revision(500));
 }
 

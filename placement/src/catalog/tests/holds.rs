@@ -34,17 +34,17 @@ fn an_upgraded_cluster_stores_holds_only_after_the_operator_enables_them() {
     );
     let (mut catalog, needed, level) = (grouped(), LEVEL, LEVEL - 1);
     apply(&mut catalog, Command::RaiseLevel(level));
-    let refused = apply(&mut catalog, enable()).answer;
+    let refused = apply(&mut catalog, enable()).response;
     assert_eq!(refused, Err(Refusal::Level { needed, level }));
 
     apply(&mut catalog, Command::RaiseLevel(LEVEL));
     assert_eq!(catalog.holds(), Some(&HistoryHolds::default()));
-    let refused = apply(&mut catalog, take.clone()).answer;
+    let refused = apply(&mut catalog, take.clone()).response;
     assert_eq!(refused, Err(Refusal::Hold(HoldRefusal::Disabled)));
 
     let before = catalog.encode();
     for command in [enable(), take] {
-        assert!(apply(&mut catalog, command).answer.is_ok());
+        assert!(apply(&mut catalog, command).response.is_ok());
     }
     let field = b"\xe2\x01\x11\x08\x01\x2a\x0b\x0a\x01a\x10\x07\x18\x09\x20\x09\x28\x01\x30\x01";
     assert_eq!(catalog.encode(), [&before[..], field].concat());
@@ -65,14 +65,14 @@ fn a_catalog_of_level_13_stores_the_retention_clock_only_after_finalization() {
     let (mut catalog, needed, level) = (grouped(), 14, 13);
     apply(&mut catalog, Command::RaiseLevel(level));
     let before = catalog.encode();
-    let refused = apply(&mut catalog, tick(0, 7)).answer;
+    let refused = apply(&mut catalog, tick(0, 7)).response;
     assert_eq!(refused, Err(Refusal::Level { needed, level }));
     assert_eq!(catalog.encode(), before);
 
     let mut catalog = reopen(&catalog);
     assert_eq!(catalog.holds().unwrap().clock_ms(), 0);
     for command in [Command::RaiseLevel(needed), tick(0, 7), tick(100, 9)] {
-        assert!(apply(&mut catalog, command).answer.is_ok());
+        assert!(apply(&mut catalog, command).response.is_ok());
         catalog = reopen(&catalog);
     }
     let holds = catalog.holds().unwrap();

@@ -85,7 +85,7 @@ pub(super) fn registered() -> Catalog {
     let mut catalog = Catalog::new();
     let nodes = (1..=3).map(|id| Command::RegisterNode(register(id, id as u8)));
     for command in std::iter::once(Command::InitCluster(init())).chain(nodes) {
-        assert!(apply(&mut catalog, command).answer.is_ok());
+        assert!(apply(&mut catalog, command).response.is_ok());
     }
     catalog
 }
@@ -98,7 +98,7 @@ pub(super) fn grouped() -> Catalog {
         Command::ActivateGroup(caucus_ring::GroupId(1)),
     ];
     for command in commands {
-        assert!(apply(&mut catalog, command).answer.is_ok());
+        assert!(apply(&mut catalog, command).response.is_ok());
     }
     catalog
 }
@@ -130,7 +130,7 @@ pub(super) fn apply(catalog: &mut Catalog, command: Command) -> CatalogOutcome {
         before.ceiling() < catalog.ceiling()
     );
     assert!(before.ceiling() <= catalog.ceiling());
-    if outcome.answer.is_err() {
+    if outcome.response.is_err() {
         assert_eq!(&before, catalog, "a rejected command changes nothing");
     }
     assert_eq!(

@@ -8,11 +8,11 @@ const ONE: GroupId = GroupId(1);
 const TWO: GroupId = GroupId(2);
 
 fn done(catalog: &mut Catalog, command: Command) -> CommandOutput {
-    apply(catalog, command).answer.unwrap()
+    apply(catalog, command).response.unwrap()
 }
 
 fn refused(catalog: &mut Catalog, command: Command) -> Refusal {
-    apply(catalog, command).answer.unwrap_err()
+    apply(catalog, command).response.unwrap_err()
 }
 
 fn begin(owns: std::ops::Range<u16>) -> Command {

@@ -7,7 +7,7 @@ use crate::catalog::{Catalog, Command, Refusal};
 
 fn run(catalog: &mut Catalog, command: Command) {
     let command = Command::decode(&command.encode()).unwrap();
-    assert!(catalog.apply(command).answer.is_ok());
+    assert!(catalog.apply(command).response.is_ok());
 }
 
 fn add_writer(catalog: &mut Catalog, role: &str) {
@@ -46,7 +46,7 @@ fn sasl_credentials_require_level_10() {
     let needed = 10;
     let (mut catalog, level) = (registered(), needed - 1);
     run(&mut catalog, Command::RaiseLevel(level));
-    let refusal = catalog.apply(set()).answer.err();
+    let refusal = catalog.apply(set()).response.err();
     assert_eq!(refusal, Some(Refusal::Level { needed, level }));
     assert!(catalog.accounts().user("ann").is_none());
 

@@ -10,7 +10,7 @@ const NODE: NodeId = NodeId(3);
 fn upgraded() -> Catalog {
     let mut catalog = grouped();
     let raise = Command::RaiseLevel(8);
-    apply(&mut catalog, raise).answer.unwrap();
+    apply(&mut catalog, raise).response.unwrap();
     catalog
 }
 
@@ -31,15 +31,15 @@ fn rebuild(catalog: &Catalog, group: GroupId, is_automatic: bool) -> Command {
 
 fn begin(catalog: &mut Catalog, is_automatic: bool) -> Result<CommandOutput, Refusal> {
     let command = rebuild(catalog, GROUP, is_automatic);
-    apply(catalog, command).answer
+    apply(catalog, command).response
 }
 
 fn end(catalog: &mut Catalog, group: GroupId) {
     let number = catalog.pending().replicas[&group].number;
     let end = Command::EndReplicas(ChangeId { group, number });
-    apply(catalog, end.clone()).answer.unwrap();
+    apply(catalog, end.clone()).response.unwrap();
     let once = catalog.clone();
-    apply(catalog, end).answer.unwrap();
+    apply(catalog, end).response.unwrap();
     assert_eq!(*catalog, once, "a repeated report has no effect");
 }
 
@@ -49,8 +49,8 @@ fn the_old_replica_leaves_before_a_new_id_joins_on_its_node() {
         let mut catalog = upgraded();
         let (before, command) = (members(&catalog, group), rebuild(&catalog, group, true));
         for _ in 0..2 {
-            let answer = apply(&mut catalog, command.clone()).answer;
-            assert_eq!(answer, Ok(CommandOutput::Changing(1)));
+            let response = apply(&mut catalog, command.clone()).response;
+            assert_eq!(response, Ok(CommandOutput::Changing(1)));
         }
         assert_eq!(members(&catalog, group), before);
         end(&mut catalog, group);
@@ -63,7 +63,10 @@ fn the_old_replica_leaves_before_a_new_id_joins_on_its_node() {
         end(&mut catalog, group);
         assert_eq!(members(&catalog, group)[2], replica(10, 3));
         assert_eq!(catalog.running_rebuilds(NODE), []);
-        assert_eq!(apply(&mut catalog, command).answer, Ok(CommandOutput::Done));
+        assert_eq!(
+            apply(&mut catalog, command).response,
+            Ok(CommandOutput::Done)
+        );
         assert!(catalog.pending().replicas.is_empty());
     }
 }
@@ -90,10 +93,13 @@ fn a_rebuild_needs_the_format_level_and_a_quorum_of_other_voters() {
     let two = record(3, &[(10, 2), (11, 3)], 0..0);
     let id = two.id;
     for command in [Command::CreateGroups(vec![two]), Command::ActivateGroup(id)] {
-        apply(&mut catalog, command).answer.unwrap();
+        apply(&mut catalog, command).response.unwrap();
     }
     let command = rebuild(&catalog, id, false);
-    let refusal = apply(&mut catalog, command).answer.unwrap_err().to_string();
+    let refusal = apply(&mut catalog, command)
+        .response
+        .unwrap_err()
+        .to_string();
     assert!(refusal.contains("no quorum"), "{refusal}");
 }
 
@@ -107,8 +113,8 @@ fn a_group_rebuilds_one_replica_at_a_time() {
         is_automatic: true,
     });
     for _ in 0..2 {
-        let answer = apply(&mut catalog, other.clone()).answer;
-        assert_eq!(answer, Err(Refusal::Changing(GROUP)));
+        let response = apply(&mut catalog, other.clone()).response;
+        assert_eq!(response, Err(Refusal::Changing(GROUP)));
         end(&mut catalog, GROUP);
     }
 }

@@ -41,7 +41,7 @@ fn adds_replica(catalog: &mut Catalog) {
         catalog,
         Command::ChangeReplicas(ChangeReplicas { group, to, from }),
     );
-    let Ok(CommandOutput::Changing(number)) = begun.answer else {
+    let Ok(CommandOutput::Changing(number)) = begun.response else {
         panic!("{begun:?}");
     };
     apply(catalog, Command::EndReplicas(ChangeId { group, number }));
@@ -52,7 +52,7 @@ fn recovery_needs_its_format_level() {
     let mut catalog = grouped();
     let command = Command::Recover(recovery(&catalog, 1, 6));
     assert!(matches!(
-        apply(&mut catalog, command).answer,
+        apply(&mut catalog, command).response,
         Err(Refusal::Level { .. })
     ));
 }
@@ -61,14 +61,14 @@ fn recovery_needs_its_format_level() {
 fn group_is_reduced_once_and_lost_nodes_cannot_register() {
     let mut catalog = recoverable();
     let command = Command::Recover(recovery(&catalog, 1, 6));
-    assert!(apply(&mut catalog, command.clone()).answer.is_ok());
+    assert!(apply(&mut catalog, command.clone()).response.is_ok());
     assert_eq!(catalog.group(GroupId(1)).unwrap().replicas, [replica(6, 3)]);
     assert_eq!(
-        apply(&mut catalog, joins(1)).answer,
+        apply(&mut catalog, joins(1)).response,
         Err(Refusal::Removed(NodeId(1)))
     );
     adds_replica(&mut catalog);
-    assert!(catalog.apply(command).answer.is_ok());
+    assert!(catalog.apply(command).response.is_ok());
     assert_eq!(catalog.group(GroupId(1)).unwrap().replicas.len(), 2);
 }
 
@@ -85,7 +85,7 @@ fn lagging_catalog_adopts_the_newest_map_and_skips_used_numbers() {
         }],
         ..recovery(&lost, 0, 3)
     });
-    assert!(catalog.apply(command).answer.is_ok());
+    assert!(catalog.apply(command).response.is_ok());
     assert_eq!(catalog.group(GroupId(1)), lost.group(GroupId(1)));
     assert_eq!(catalog.node(NodeId(4)), lost.node(NodeId(4)));
     assert_eq!(catalog.placement().unwrap().replicas, [replica(3, 3)]);
@@ -104,7 +104,7 @@ fn with_one_lost_node() -> Catalog {
     };
     assert!(
         apply(&mut catalog, Command::Recover(recovery))
-            .answer
+            .response
             .is_ok()
     );
     catalog
@@ -117,7 +117,7 @@ fn lost_node_cannot_be_added_again() {
         &mut catalog,
         Command::ChangeNode(NodeId(1), NodeChange::Add),
     );
-    assert_eq!(added.answer, Err(Refusal::Removed(NodeId(1))));
+    assert_eq!(added.response, Err(Refusal::Removed(NodeId(1))));
     assert!(catalog.pending().draining.contains(&NodeId(1)));
 }
 
@@ -128,9 +128,9 @@ fn lost_voters_are_removed_only_if_no_node_can_replace_them() {
     apply(&mut with_spare, joins(4));
     assert_eq!(lost::next(&with_spare), None);
     while let Some(command) = lost::next(&catalog) {
-        let answer = apply(&mut catalog, command.clone()).answer.unwrap();
+        let response = apply(&mut catalog, command.clone()).response.unwrap();
         if let (Command::ChangeReplicas(change), CommandOutput::Changing(number)) =
-            (command, answer)
+            (command, response)
         {
             let group = change.group;
             apply(
@@ -149,7 +149,7 @@ fn a_recovery_stores_the_pause_of_compaction_from_level_13() {
         let mut catalog = grouped();
         apply(&mut catalog, Command::RaiseLevel(level));
         let command = Command::Recover(recovery(&catalog, 1, 6));
-        assert!(apply(&mut catalog, command).answer.is_ok());
+        assert!(apply(&mut catalog, command).response.is_ok());
         let mut catalog = Catalog::decode(&catalog.encode(), Revision(0)).unwrap();
         let remove = caucus_api::holds::HoldCommand::Remove(9);
         apply(&mut catalog, Command::Holds(remove));
@@ -167,7 +167,7 @@ fn skips_and_restores_are_stored_from_level_13() {
         let skip = HoldCommand::Skip(SkippedRevisions { after, through });
         for command in [skip, HoldCommand::Restore(9)] {
             let outcome = catalog.apply(Command::Holds(command));
-            assert_eq!(outcome.answer.is_ok(), level == 13);
+            assert_eq!(outcome.response.is_ok(), level == 13);
         }
         let catalog = Catalog::decode(&catalog.encode(), Revision(0)).unwrap();
         let holds = catalog.holds().unwrap();

@@ -15,7 +15,7 @@ fn start(node: u8) -> Command {
 }
 
 fn run(catalog: &mut Catalog, command: Command) -> Result<CommandOutput, Refusal> {
-    apply(catalog, command).answer
+    apply(catalog, command).response
 }
 
 fn at_level(level: u32) -> Catalog {

@@ -9,7 +9,7 @@ fn change(change: NodeChange) -> Command {
 }
 
 fn accept(catalog: &mut Catalog, command: Command) -> CommandOutput {
-    apply(catalog, command).answer.unwrap()
+    apply(catalog, command).response.unwrap()
 }
 
 fn move_replica(catalog: &mut Catalog, from: u32, to: u32) {
@@ -29,7 +29,7 @@ fn level_13_records_a_removal_until_the_node_is_empty_or_undrained() {
     accept(&mut catalog, Command::RaiseLevel(level));
     move_replica(&mut catalog, 3, 4);
     let refused = apply(&mut catalog, change(NodeChange::DrainAndRemove));
-    assert_eq!(refused.answer, Err(Refusal::Level { needed, level }));
+    assert_eq!(refused.response, Err(Refusal::Level { needed, level }));
     accept(&mut catalog, change(NodeChange::Drain));
 
     accept(&mut catalog, Command::RaiseLevel(needed));

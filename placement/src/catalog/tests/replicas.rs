@@ -7,11 +7,11 @@ use super::*;
 const GROUP: GroupId = GroupId(1);
 
 fn done(catalog: &mut Catalog, command: Command) -> CommandOutput {
-    apply(catalog, command).answer.unwrap()
+    apply(catalog, command).response.unwrap()
 }
 
 fn refused(catalog: &mut Catalog, command: Command) -> Refusal {
-    apply(catalog, command).answer.unwrap_err()
+    apply(catalog, command).response.unwrap_err()
 }
 
 fn moves(from: u32, to: u32) -> Command {

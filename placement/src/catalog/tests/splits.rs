@@ -7,12 +7,12 @@ use caucus_ring::{
 use super::*;
 use crate::planner::{PlannerLimits, Weights};
 use crate::scheduler::tests::healthy;
-use crate::scheduler::{Action, Health, Hold, schedule};
+use crate::scheduler::{Action, Health, WaitReason, schedule};
 
 pub(super) const PREFIX: &str = "/a/b/";
 
 pub(super) fn done(catalog: &mut Catalog, command: Command) {
-    apply(catalog, command).answer.unwrap();
+    apply(catalog, command).response.unwrap();
 }
 
 /// Returns a new cluster with four active groups, of which the first owns all vnodes.
@@ -58,9 +58,10 @@ fn split(catalog: &mut Catalog, ranges: &[(&str, u32)]) {
 /// Returns the scheduler's next move of a key range.
 pub(super) fn split_move(catalog: &Catalog, health: &Health) -> Option<Command> {
     let decisions = schedule(catalog, health, PlannerLimits::default());
-    let mut startable = decisions
-        .into_iter()
-        .filter(|it| it.hold.is_none_or(|hold| hold == Hold::Priority));
+    let mut startable = decisions.into_iter().filter(|it| {
+        it.wait_reason
+            .is_none_or(|hold| hold == WaitReason::Priority)
+    });
     startable.find_map(|it| match it.proposal.action {
         Action::Command(command @ Command::Split(SplitCommand::BeginMove { .. })) => Some(command),
         Action::Command(_) | Action::Transfer { .. } => None,
@@ -182,7 +183,7 @@ fn group_is_removed_only_after_its_ranges_have_left_even_during_a_pause() {
     done(&mut catalog, Command::EmptyGroup(GroupId(3), true));
     let retire = |catalog: &mut Catalog| {
         let (group, epoch) = (GroupId(3), catalog.epoch());
-        apply(catalog, Command::RetireGroup(RetireGroup { group, epoch })).answer
+        apply(catalog, Command::RetireGroup(RetireGroup { group, epoch })).response
     };
     assert_eq!(retire(&mut catalog), Err(Refusal::Changing(GroupId(3))));
     finish(&mut catalog);
@@ -211,7 +212,7 @@ fn planner_never_overrides_an_operator_and_an_upgraded_cluster_must_opt_in() {
 
     let mut upgraded = grouped();
     done(&mut upgraded, Command::ActivateGroup(GroupId(2)));
-    let early = apply(&mut upgraded, automatic.clone()).answer;
+    let early = apply(&mut upgraded, automatic.clone()).response;
     assert!(matches!(early, Err(Refusal::Level { needed: 9, .. })));
     done(&mut upgraded, Command::RaiseLevel(9));
     done(&mut upgraded, automatic);
@@ -222,7 +223,7 @@ fn planner_never_overrides_an_operator_and_an_upgraded_cluster_must_opt_in() {
 fn invalid_targets_are_refused() {
     let refusal = |prefix: &str, ranges: &[(&str, u32)]| {
         let command = set(target(prefix, SplitMode::Manual, ranges));
-        apply(&mut cluster(), command).answer.unwrap_err()
+        apply(&mut cluster(), command).response.unwrap_err()
     };
     for prefix in ["", "/a/b", "/a/b/c/", "key"] {
         let refused = refusal(prefix, &[]);

@@ -7,7 +7,7 @@ use caucus_ring::{
 use super::*;
 
 fn refusal(catalog: &mut Catalog, command: Command) -> Refusal {
-    apply(catalog, command).answer.unwrap_err()
+    apply(catalog, command).response.unwrap_err()
 }
 
 fn group_fault(catalog: &mut Catalog, records: Vec<GroupRecord>) -> GroupFault {
@@ -41,12 +41,12 @@ fn only_the_ceiling_can_change_before_init() {
     }
     assert!(
         apply(&mut catalog, Command::RaiseCeiling(Revision(5)))
-            .answer
+            .response
             .is_ok()
     );
     assert!(
         apply(&mut catalog, Command::InitCluster(init()))
-            .answer
+            .response
             .is_ok()
     );
     assert_eq!(
@@ -60,7 +60,7 @@ fn init_happens_once() {
     let mut catalog = registered();
     let epoch = catalog.epoch();
     let again = apply(&mut catalog, Command::InitCluster(init()));
-    assert_eq!(again.answer, Ok(CommandOutput::Done));
+    assert_eq!(again.response, Ok(CommandOutput::Done));
     assert_eq!(catalog.epoch(), epoch);
     let mut other = init();
     other.settings.vnodes = 16;
@@ -123,9 +123,9 @@ fn new_node_ids_exceed_all_existing_ids() {
         (20, 12, 20),
         (0, 13, 21),
     ] {
-        let answer = apply(&mut catalog, Command::RegisterNode(register(id, storage))).answer;
+        let response = apply(&mut catalog, Command::RegisterNode(register(id, storage))).response;
         assert_eq!(
-            answer,
+            response,
             Ok(CommandOutput::Registered {
                 node: NodeId(expected)
             }),
@@ -140,7 +140,7 @@ fn registering_again_updates_or_does_nothing() {
     let epoch = catalog.epoch();
     assert!(
         apply(&mut catalog, Command::RegisterNode(register(2, 2)))
-            .answer
+            .response
             .is_ok()
     );
     assert_eq!(catalog.epoch(), epoch);
@@ -148,7 +148,7 @@ fn registering_again_updates_or_does_nothing() {
     moved.peer_address = "elsewhere:1".to_owned();
     let outcome = apply(&mut catalog, Command::RegisterNode(moved));
     assert_eq!(
-        outcome.answer,
+        outcome.response,
         Ok(CommandOutput::Registered { node: NodeId(2) })
     );
     assert_eq!(catalog.epoch(), epoch.next());
@@ -230,7 +230,7 @@ fn first_groups_own_all_vnodes() {
     let mut catalog = registered();
     assert!(
         apply(&mut catalog, Command::CreateGroups(groups()))
-            .answer
+            .response
             .is_ok()
     );
     let owners: Vec<u32> = catalog.owners().iter().map(|group| group.0).collect();
@@ -253,7 +253,7 @@ fn later_groups_start_without_vnodes() {
     let owning = vec![record(3, &[(10, 1)], 0..1)];
     assert_eq!(group_fault(&mut catalog, owning), GroupFault::Vnodes);
     let empty = Command::CreateGroups(vec![record(3, &[(10, 1)], 0..0)]);
-    assert!(apply(&mut catalog, empty).answer.is_ok());
+    assert!(apply(&mut catalog, empty).response.is_ok());
 }
 
 #[test]
@@ -327,7 +327,7 @@ fn new_groups_are_validated() {
 fn groups_become_active_once() {
     let mut catalog = grouped();
     let (epoch, first) = (catalog.epoch(), Command::ActivateGroup(GroupId(1)));
-    assert_eq!(apply(&mut catalog, first).answer, Ok(CommandOutput::Done));
+    assert_eq!(apply(&mut catalog, first).response, Ok(CommandOutput::Done));
     assert_eq!(catalog.epoch(), epoch);
     assert!(
         apply(&mut catalog, Command::ActivateGroup(GroupId(2)))
@@ -350,8 +350,8 @@ fn rules_apply_immediately_before_groups_exist() {
         })
     };
     let mut catalog = registered();
-    let answer = apply(&mut catalog, set(0, &["/a/"])).answer;
-    assert_eq!(answer, Ok(CommandOutput::RulesSet { version: 1 }));
+    let response = apply(&mut catalog, set(0, &["/a/"])).response;
+    assert_eq!(response, Ok(CommandOutput::RulesSet { version: 1 }));
     let stale = refusal(&mut catalog, set(0, &["/b/"]));
     assert_eq!(
         stale,
@@ -360,7 +360,7 @@ fn rules_apply_immediately_before_groups_exist() {
             expected: 0
         }
     );
-    let repeated = apply(&mut catalog, set(0, &["/a/"])).answer;
+    let repeated = apply(&mut catalog, set(0, &["/a/"])).response;
     assert_eq!(repeated, Ok(CommandOutput::RulesSet { version: 1 }));
     assert!(matches!(
         refusal(&mut catalog, set(1, &["/b"])),
@@ -393,8 +393,8 @@ fn rules_take_effect_after_all_groups_freeze_and_rescan() {
     ));
     apply(&mut catalog, Command::RaiseLevel(2));
     let comes = Ok(CommandOutput::RulesSet { version: 1 });
-    assert_eq!(apply(&mut catalog, set(&["/b/"])).answer, comes);
-    assert_eq!(apply(&mut catalog, set(&["/b/"])).answer, comes, "again");
+    assert_eq!(apply(&mut catalog, set(&["/b/"])).response, comes);
+    assert_eq!(apply(&mut catalog, set(&["/b/"])).response, comes, "again");
     assert_eq!(refusal(&mut catalog, set(&["/c/"])), Refusal::OtherRules);
     let version = |catalog: &Catalog| catalog.rules().map(|rules| rules.version());
     let late = Command::StepRules(7, RulesStep::GiveUp);
@@ -445,7 +445,7 @@ fn ceiling_never_decreases() {
     let (epoch, bytes) = (catalog.epoch(), catalog.encode());
     for (to, expected) in [(100, 100), (50, 100), (100, 100), (u64::MAX, u64::MAX)] {
         let outcome = apply(&mut catalog, Command::RaiseCeiling(Revision(to)));
-        assert_eq!(outcome.answer, Ok(CommandOutput::Done));
+        assert_eq!(outcome.response, Ok(CommandOutput::Done));
         assert_eq!(catalog.ceiling(), Revision(expected));
     }
     assert_eq!((catalog.epoch(), catalog.encode()), (epoch, bytes));

@@ -474,7 +474,9 @@ fn step_of_rules(version: u64, step: &RulesStep) -> StepOfRules {
 
 fn known_level(level: u32) -> Result<u32, DecodeError> {
     let is_known = level <= FormatLevel::LATEST.number();
-    is_known.then_some(level).ok_or(DecodeError::Missing("the format level"))
+    is_known
+        .then_some(level)
+        .ok_or(DecodeError::Missing("the format level"))
 }
 
 fn named(node: u32) -> Option<NodeId> {

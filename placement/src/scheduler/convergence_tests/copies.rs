@@ -135,7 +135,7 @@ fn complete(catalog: &mut Catalog, change: GroupTask) {
         GroupTask::GroupStart(group) => vec![Command::ActivateGroup(group)],
     };
     for command in commands {
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
     }
 }
 
@@ -146,7 +146,7 @@ pub(super) fn retire_groups(catalog: &mut Catalog) {
         if pending.is_emptied(group, catalog.owners(), catalog.splits()) {
             let epoch = catalog.epoch();
             let retire = Command::RetireGroup(RetireGroup { group, epoch });
-            catalog.apply(retire).answer.unwrap();
+            catalog.apply(retire).response.unwrap();
         }
     }
 }

@@ -13,7 +13,7 @@ use caucus_ring::{GroupId, NodeId};
 use proptest::prelude::*;
 
 use self::modelled_cluster::{ModelledCluster, NODES, STEP, Workload, key};
-use super::Hold;
+use super::WaitReason;
 
 /// Longer than the longest cool-down and delay together.
 const QUIET: Duration = Duration::from_secs(75 * 60);
@@ -50,7 +50,11 @@ fn converge(cluster: &mut ModelledCluster) {
         elapsed += STEP;
         if cluster.step() {
             changed_at = elapsed;
-            for decision in cluster.decisions.iter().filter(|it| it.hold.is_none()) {
+            for decision in cluster
+                .decisions
+                .iter()
+                .filter(|it| it.wait_reason.is_none())
+            {
                 history += &format!(
                     "\n{elapsed:?}: {:?}: {}",
                     decision.proposal.policy, decision.proposal.what
@@ -136,8 +140,8 @@ fn split_directories_are_merged_when_their_transactions_begin_to_contend() {
     assert_eq!(groups_of(&cluster, pair).len(), 1);
     let held = cluster.decisions.iter().filter(|it| it.is_skew());
     assert_eq!(
-        Vec::from_iter(held.map(|it| it.hold)),
-        [Some(Hold::Colocated); 2]
+        Vec::from_iter(held.map(|it| it.wait_reason)),
+        [Some(WaitReason::Colocated); 2]
     );
 }
 

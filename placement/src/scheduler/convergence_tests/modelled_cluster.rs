@@ -90,9 +90,9 @@ impl ModelledCluster {
     /// Changes the load, and holds the scheduler until the samples of the earlier load have expired.
     pub(super) fn shift(&mut self, workloads: Vec<Workload>) {
         self.workloads = workloads;
-        self.catalog.apply(Command::Pause(true)).answer.unwrap();
+        self.catalog.apply(Command::Pause(true)).response.unwrap();
         (0..4).for_each(|_| _ = self.step());
-        self.catalog.apply(Command::Pause(false)).answer.unwrap();
+        self.catalog.apply(Command::Pause(false)).response.unwrap();
     }
 
     /// Returns the cost of the busiest group, and the rate of cross-group transactions.
@@ -152,7 +152,7 @@ impl ModelledCluster {
     /// Runs one round of the controller, and returns whether it has applied a command.
     pub(super) fn round(&mut self, health: &Health) -> bool {
         let (command, decisions) = next_change(&self.catalog, health, self.limits);
-        let applied = command.map(|command| self.catalog.apply(command).answer.unwrap());
+        let applied = command.map(|command| self.catalog.apply(command).response.unwrap());
         self.tracker.record(&self.catalog, health, &decisions);
         self.decisions = decisions;
         applied.is_some()
@@ -186,7 +186,7 @@ impl ModelledCluster {
         let steps =
             |number| [MoveStep::Flip, MoveStep::End].map(|step| Command::StepMove(number, step));
         for command in replicas.chain(pending.moves.into_keys().flat_map(steps)) {
-            self.catalog.apply(command).answer.unwrap();
+            self.catalog.apply(command).response.unwrap();
         }
     }
 

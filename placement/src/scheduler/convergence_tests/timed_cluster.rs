@@ -91,12 +91,12 @@ pub(super) fn zoned_catalog(vnodes: u32, nodes: u32, replication: u32) -> Catalo
         .chain(nodes)
         .chain([level])
     {
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
     }
     let groups = planner::initial(&catalog, &planner::tests::all(&catalog)).unwrap();
     let starts = Vec::from_iter(groups.iter().map(|it| Command::ActivateGroup(it.id)));
     for command in [Command::CreateGroups(groups)].into_iter().chain(starts) {
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
     }
     catalog
 }
@@ -157,7 +157,7 @@ impl TimedCluster {
     }
 
     pub(super) fn apply(&mut self, command: Command) {
-        self.model.catalog.apply(command).answer.unwrap();
+        self.model.catalog.apply(command).response.unwrap();
         self.interrupt();
     }
 

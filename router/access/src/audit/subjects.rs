@@ -3,8 +3,8 @@
 use std::slice::Iter;
 
 use caucus_api::limits::KEY_BYTES_MAX;
-use caucus_api::shard::{Answer, Span, Txn, TxnDone, Znodes, ZnodesDone};
-use caucus_api::{TxnOp, TxnOpAnswer, ZnodeStepKind, znode};
+use caucus_api::shard::{OpResponse, Span, Txn, TxnDone, Znodes, ZnodesDone};
+use caucus_api::{TxnOp, TxnOpResponse, ZnodeStepKind, znode};
 use serde_json::{Value, json};
 
 use crate::json::name;
@@ -67,7 +67,7 @@ pub(super) fn executed(txn: &Txn, done: &TxnDone) -> Value {
     collect(
         txn,
         &mut done.path.iter(),
-        &mut done.answers.iter(),
+        &mut done.responses.iter(),
         &mut found,
     );
     found.into()
@@ -77,33 +77,33 @@ pub(super) fn executed(txn: &Txn, done: &TxnDone) -> Value {
 fn collect(
     txn: &Txn,
     path: &mut Iter<'_, bool>,
-    answers: &mut Iter<'_, Answer>,
+    responses: &mut Iter<'_, OpResponse>,
     found: &mut Vec<Value>,
 ) {
     let held = path.next().copied();
     let then = txn.then.iter().filter(|_| held != Some(false));
     let otherwise = txn.otherwise.iter().filter(|_| held != Some(true));
     for operation in then.chain(otherwise) {
-        let answer = match &operation.operation {
+        let response = match &operation.operation {
             Some(TxnOp::Txn(_)) => None,
-            Some(_) | None => answers.next().and_then(|it| it.answer.as_ref()),
+            Some(_) | None => responses.next().and_then(|it| it.response.as_ref()),
         };
-        match (&operation.operation, answer) {
+        match (&operation.operation, response) {
             (Some(TxnOp::Place(place)), _) => found.push(key(&place.key)),
             (Some(TxnOp::Change(change)), _) => found.push(key(&change.key)),
-            (Some(TxnOp::Sequence(next)), Some(TxnOpAnswer::Sequenced(done))) => {
+            (Some(TxnOp::Sequence(next)), Some(TxnOpResponse::Sequenced(done))) => {
                 found.extend([key(&done.key), key(&next.counter)]);
             }
             (Some(TxnOp::Sequence(next)), _) => {
                 found.extend([key(&next.prefix), key(&next.counter)])
             }
             (Some(TxnOp::Remove(remove)), _) => found.extend(remove.span.as_ref().map(span)),
-            (Some(TxnOp::Znodes(request)), Some(TxnOpAnswer::Znodes(done))) => {
+            (Some(TxnOp::Znodes(request)), Some(TxnOpResponse::Znodes(done))) => {
                 znodes(request, done, found)
             }
             (Some(TxnOp::Znodes(request)), _) => znodes(request, &ZnodesDone::default(), found),
             (Some(TxnOp::Lease(step)), _) => found.push(json!({ "lease": step.id.to_string() })),
-            (Some(TxnOp::Txn(inner)), _) => collect(inner, path, answers, found),
+            (Some(TxnOp::Txn(inner)), _) => collect(inner, path, responses, found),
             (Some(TxnOp::Range(_)) | None, _) => {}
         }
     }
@@ -240,23 +240,23 @@ mod tests {
             path: "/q1".into(),
             ..ZnodeDone::default()
         };
-        let answers = [
-            TxnOpAnswer::Sequenced(Sequenced {
+        let responses = [
+            TxnOpResponse::Sequenced(Sequenced {
                 key: "/m5".into(),
                 first: 5,
             }),
-            TxnOpAnswer::Znodes(ZnodesDone {
+            TxnOpResponse::Znodes(ZnodesDone {
                 done: vec![created],
                 ..ZnodesDone::default()
             }),
-            TxnOpAnswer::Znodes(ZnodesDone {
+            TxnOpResponse::Znodes(ZnodesDone {
                 refusal: ZnodeRefusal::NoRight as i32,
                 ..ZnodesDone::default()
             }),
         ];
         let done = TxnDone {
             path: vec![false, true],
-            answers: answers.map(|it| Answer { answer: Some(it) }).into(),
+            responses: responses.map(|it| OpResponse { response: Some(it) }).into(),
             ..TxnDone::default()
         };
         let expected = json!([

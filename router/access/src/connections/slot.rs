@@ -12,7 +12,7 @@ use super::ClientConnections;
 use super::ledger::{ConnectionOwner, ConnectionRefusal};
 use crate::limits::CountedUserConnection;
 use crate::metrics::LIMITS_REFUSALS_TOTAL;
-use crate::{Frontend, Principal, not_applied};
+use crate::{Accessor, Principal, not_applied};
 
 /// The minimum wait before a refusal. A client may have just closed the connection that it replaces.
 pub(super) const REFUSAL_DELAY: Duration = Duration::from_millis(250);
@@ -61,13 +61,13 @@ impl ConnectionSlot {
     }
 
     /// Establishes the connection if the limits allow that now, for a request that is served in either case.
-    pub fn establish_if_possible(&self, client: &Frontend) {
+    pub fn establish_if_possible(&self, client: &Accessor) {
         if owner_of(client).is_some_and(|owner| self.try_establish(&owner).is_ok()) {
             self.count_for(client);
         }
     }
 
-    fn count_for(&self, client: &Frontend) {
+    fn count_for(&self, client: &Accessor) {
         if let (Some(slot), Some(usage)) = (&self.0, &client.caller.usage) {
             slot.counted
                 .get_or_init(|| CountedUserConnection::new(usage));
@@ -80,7 +80,7 @@ impl ConnectionSlot {
     /// # Errors
     ///
     /// The user, the address or the port is at its limit.
-    pub async fn establish(&self, client: &Frontend, wait_max: Duration) -> Result<(), Error> {
+    pub async fn establish(&self, client: &Accessor, wait_max: Duration) -> Result<(), Error> {
         let Some((slot, owner)) = self.provisional().zip(owner_of(client)) else {
             return Ok(());
         };
@@ -131,7 +131,7 @@ impl ConnectionSlot {
 }
 
 /// Returns `None` for an anonymous client while authentication is enabled.
-fn owner_of(client: &Frontend) -> Option<ConnectionOwner> {
+fn owner_of(client: &Accessor) -> Option<ConnectionOwner> {
     if !client.is_auth_enabled() {
         return Some(ConnectionOwner::default());
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use caucus_api::shard::{Changes, Record, Span, Txn, Write};
 use caucus_api::{LeaseStepKind, TxnOp, WriteAction, ZnodeStepKind};
 use caucus_ring::Revision;
-use caucus_router::{OpAnswer, Page, Read, Transacted, Written};
+use caucus_router::{BatchOpResponse, Page, Read, Transacted, Written};
 use prost::Message;
 
 use super::usage::RESERVE_UNIT_BYTES;
@@ -146,12 +146,12 @@ impl MeteredResult for Written {
     }
 }
 
-impl MeteredResult for OpAnswer {
+impl MeteredResult for BatchOpResponse {
     fn returned_bytes(&self) -> usize {
         match self {
-            OpAnswer::Read(read) => read.returned_bytes(),
-            OpAnswer::Partial(read) => read.head().returned_bytes() + read.value_bytes(),
-            OpAnswer::Written(written) => written.returned_bytes(),
+            BatchOpResponse::Read(read) => read.returned_bytes(),
+            BatchOpResponse::Partial(read) => read.head().returned_bytes() + read.value_bytes(),
+            BatchOpResponse::Written(written) => written.returned_bytes(),
         }
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::admission::CostQueue;
 use super::usage::{UserLimit, UserUsage};
-use crate::Frontend;
+use crate::Accessor;
 
 /// The interval at which a user's leases are checked for expiry while the user is at the limit.
 const LEASE_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,7 +92,7 @@ impl Drop for LeaseSlot {
 }
 
 /// Counts latches against their user's share until dropped. Their request does not wait at a cost limit meanwhile.
-pub(crate) struct LatchShare(Frontend, usize);
+pub(crate) struct LatchShare(Accessor, usize);
 
 impl Drop for LatchShare {
     fn drop(&mut self) {
@@ -105,7 +105,7 @@ impl Drop for LatchShare {
     }
 }
 
-impl Frontend {
+impl Accessor {
     /// Counts a user's watch until the permit is dropped. Restored ZooKeeper watches may reach twice the limit, because
     /// the old connection can still hold its permits, and a client cannot handle a refusal.
     pub fn acquire_watch_permit(&self, is_restored: bool) -> Result<Option<WatchPermit>, Error> {

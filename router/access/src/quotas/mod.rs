@@ -16,7 +16,7 @@ use caucus_api::limits::TXN_OPERATIONS_MAX;
 use caucus_api::range::prefix_end;
 use caucus_api::shard::{Txn, Write};
 use caucus_ring::Revision;
-use caucus_router::{Error, IdempotencyKey, Listing, Op, OpAnswer, Reason};
+use caucus_router::{BatchOpResponse, Error, IdempotencyKey, Listing, Op, Reason};
 use caucus_sync::Mutex;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -26,7 +26,7 @@ use self::growth::{KeyEffect, RecordSize, RecordSizes, total, total_after};
 use self::meter::{CountBudget, QuotaMeter, QuotaRefusal, QuotaUsage, lock};
 pub use self::usage::QuotaObserver;
 use crate::limits::limited;
-use crate::{Frontend, Principal, not_applied};
+use crate::{Accessor, Principal, not_applied};
 
 /// The number of records that a check reads at once.
 const READ_KEYS_MAX: usize = 64;
@@ -79,11 +79,11 @@ impl QuotaMeters {
     }
 }
 
-impl Frontend {
+impl Accessor {
     /// Returns a handle whose writes no quota refuses, for the records of an operation that frees or keeps what a client
     /// holds. The caller must bound the size of those records.
     #[must_use]
-    pub fn exempt_from_quotas(&self) -> Frontend {
+    pub fn exempt_from_quotas(&self) -> Accessor {
         let mut exempt = self.clone();
         Arc::make_mut(&mut exempt.caller).is_quota_exempt = true;
         exempt
@@ -97,7 +97,7 @@ impl Frontend {
         home: Bytes,
         name: Option<IdempotencyKey>,
         deadline: Instant,
-    ) -> Result<Frontend, Error> {
+    ) -> Result<Accessor, Error> {
         if let Some(name) = name
             && matches!(refusal.reason, Reason::Limited(_))
             && self
@@ -257,9 +257,9 @@ impl Frontend {
         let (router, mut sizes) = (&self.shared.router, RecordSizes::new());
         for keys in Vec::from_iter(keys).chunks(READ_KEYS_MAX) {
             let reads = Vec::from_iter(keys.iter().map(|key| Op::Get { key: key.clone() }));
-            let answers = router.batch(reads, deadline).await;
-            for (key, answer) in keys.iter().zip(answers) {
-                if let OpAnswer::Read(read) = answer? {
+            let responses = router.batch(reads, deadline).await;
+            for (key, response) in keys.iter().zip(responses) {
+                if let BatchOpResponse::Read(read) = response? {
                     sizes.extend(read.record.map(|it| (key.clone(), RecordSize::of(&it))));
                 }
             }

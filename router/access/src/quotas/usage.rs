@@ -17,15 +17,15 @@ use super::QuotaMeters;
 use super::meter::{
     CONCURRENT_COUNTS, COUNT_AGE_MAX, CountResult, QuotaUsage, SharedCount, UsageSource, uncounted,
 };
-use crate::Frontend;
-use crate::frontend::FrontendShared;
+use crate::Accessor;
+use crate::accessor::AccessorShared;
 
 /// The maximum number of quotas in the metrics.
 const OBSERVED_MAX: usize = 100;
 /// The maximum time for which a long listing counts.
 const LISTING_TIME_MAX: Duration = Duration::from_secs(2);
 
-impl UsageSource for Frontend {
+impl UsageSource for Accessor {
     fn scan_usage(&self, quota: &Quota) -> BoxFuture<'static, CountResult> {
         let listing = Listing {
             start: quota.prefix.clone(),
@@ -55,7 +55,7 @@ impl UsageSource for Frontend {
     }
 }
 
-impl Frontend {
+impl Accessor {
     /// Returns the keys and the bytes under some quotas of `accounts`. The call refreshes the oldest counts for a
     /// limited time. Only a listing of more than 100 quotas can have `None` for a quota without a count.
     pub async fn quota_usage(
@@ -139,12 +139,12 @@ impl QuotaMeters {
 }
 
 /// Reads the usage under quotas for a scrape. It does not keep the frontend, and thus the audit log, open.
-pub struct QuotaObserver(Weak<FrontendShared>);
+pub struct QuotaObserver(Weak<AccessorShared>);
 
 impl QuotaObserver {
     /// Observes the counts of a frontend and its clones.
-    pub fn new(frontend: &Frontend) -> QuotaObserver {
-        QuotaObserver(Arc::downgrade(&frontend.shared))
+    pub fn new(accessor: &Accessor) -> QuotaObserver {
+        QuotaObserver(Arc::downgrade(&accessor.shared))
     }
 
     /// Returns the prefix, the keys and the bytes of the 100 fullest quotas that this node has counted.
@@ -152,17 +152,17 @@ impl QuotaObserver {
     /// The call also refreshes the oldest of these counts in the background, because deletions and writes through other
     /// nodes start no count. A count is a scan, so one call starts at most one.
     pub fn observe(&self) -> Option<Vec<(Bytes, u64, u64)>> {
-        let frontend = Frontend {
+        let accessor = Accessor {
             shared: self.0.upgrade()?,
             caller: Arc::default(),
             request: None,
         };
-        let known = frontend.shared.auth_cache.now().clone()?;
+        let known = accessor.shared.auth_cache.now().clone()?;
         Some(
-            frontend
+            accessor
                 .shared
                 .quotas
-                .fullest(known.accounts().quotas(), &frontend),
+                .fullest(known.accounts().quotas(), &accessor),
         )
     }
 }

@@ -12,11 +12,11 @@ use tokio::time::Instant;
 use super::guard::{EntryGuard, write_keys};
 use super::trees::RestoredTrees;
 use super::{RestoreError, attributes};
-use crate::{AuthAction, Frontend};
+use crate::{Accessor, AuthAction};
 
 /// The writer for the entries of one request.
 pub struct EntryWriter {
-    frontend: Frontend,
+    accessor: Accessor,
     /// The cluster's revision, if the request is part of a full restore.
     granted: Option<Revision>,
     trees: RestoredTrees,
@@ -24,21 +24,21 @@ pub struct EntryWriter {
 
 impl EntryWriter {
     /// Returns a writer whose keys receive new create revisions. Znodes keep their zxids up to `zxids_up_to`, which must
-    /// come from [`Frontend::grant_zxids`].
-    pub fn new(frontend: &Frontend, zxids_up_to: Option<Revision>) -> EntryWriter {
+    /// come from [`Accessor::grant_zxids`].
+    pub fn new(accessor: &Accessor, zxids_up_to: Option<Revision>) -> EntryWriter {
         EntryWriter {
-            frontend: frontend.clone(),
+            accessor: accessor.clone(),
             granted: None,
             trees: RestoredTrees::new(zxids_up_to),
         }
     }
 
     /// Authorizes a request of a full restore, which preserves create revisions and zxids, accepts leases and ignores quotas.
-    pub async fn full(frontend: &Frontend, deadline: Instant) -> Result<EntryWriter, RestoreError> {
-        let frontend = frontend.for_full_restore(deadline).await?;
-        let granted = frontend.granted(deadline).await?;
+    pub async fn full(accessor: &Accessor, deadline: Instant) -> Result<EntryWriter, RestoreError> {
+        let accessor = accessor.for_full_restore(deadline).await?;
+        let granted = accessor.granted(deadline).await?;
         Ok(EntryWriter {
-            frontend,
+            accessor,
             granted: Some(granted),
             trees: RestoredTrees::new(Some(granted)),
         })
@@ -52,11 +52,11 @@ impl EntryWriter {
         is_guarded: bool,
         deadline: Instant,
     ) -> Result<Vec<EntryGuard>, RestoreError> {
-        let (frontend, granted, mut trees) = (&self.frontend, self.granted, self.trees);
+        let (accessor, granted, mut trees) = (&self.accessor, self.granted, self.trees);
         let mut arrived = BytesMut::from(entries);
         let (mut writes, mut applied, mut index) = (Vec::new(), Vec::new(), 0);
         let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
-        let is_admin = frontend.judge(&admin) == Some(Ok(()));
+        let is_admin = accessor.judge(&admin) == Some(Ok(()));
         while let Some(entry) = backup::take(&mut arrived).map_err(invalid)? {
             if let Some(Kind::Key(item)) = &entry.kind {
                 attributes::check(item, is_admin)?;
@@ -69,7 +69,7 @@ impl EntryWriter {
             let mut write = match kind {
                 Kind::Key(item) => put_of(item, granted)?,
                 Kind::Lease(lease) if granted.is_some() && lease.id != 0 => {
-                    let restored = frontend.restore_lease(&lease, deadline).await;
+                    let restored = accessor.restore_lease(&lease, deadline).await;
                     restored.map_err(RestoreError::Lease)?;
                     continue;
                 }
@@ -84,9 +84,9 @@ impl EntryWriter {
         if !arrived.is_empty() {
             return Err(invalid("the last entry is truncated"));
         }
-        let mut done = trees.write(frontend, &mut applied, deadline).await;
+        let mut done = trees.write(accessor, &mut applied, deadline).await;
         if done.is_ok() {
-            done = write_keys(frontend, writes, &mut applied, deadline).await;
+            done = write_keys(accessor, writes, &mut applied, deadline).await;
         }
         // A client with guards must learn what was applied. It receives the error when it sends the rest again.
         if applied.is_empty() {

@@ -5,11 +5,11 @@ use caucus_api::range::RESPONSES;
 use caucus_api::shard::{Condition, Outcome, Revisions, Unit, Write};
 use caucus_api::{ConditionKind, OutcomeKind, WriteAction};
 use caucus_ring::Revision;
-use caucus_router::{Op, OpAnswer};
+use caucus_router::{BatchOpResponse, Op};
 use tokio::time::Instant;
 
 use super::RestoreError;
-use crate::Frontend;
+use crate::Accessor;
 
 /// An entry of a request, and the revision of its key: the expected one before the write, and the new one after it.
 #[derive(Clone, Copy)]
@@ -68,7 +68,7 @@ pub(super) fn raced() -> RestoreError {
 
 /// Writes the keys, and adds the applied entries to `applied`.
 pub(super) async fn write_keys(
-    frontend: &Frontend,
+    accessor: &Accessor,
     writes: Vec<(EntryGuard, Write)>,
     applied: &mut Vec<EntryGuard>,
     deadline: Instant,
@@ -78,12 +78,14 @@ pub(super) async fn write_keys(
         |(_, write)| matches!(&write.action, Some(WriteAction::Put(put)) if put.lease != 0),
     );
     let ops = Vec::from_iter(plain.iter().map(|(_, write)| Op::Write(write.clone())));
-    let answers = frontend.batch(ops, deadline).await;
+    let responses = accessor.batch(ops, deadline).await;
     let mut failure: Option<RestoreError> = None;
-    for (entry, answer) in plain.into_iter().zip(answers) {
-        let result = match answer {
-            Ok(OpAnswer::Written(done)) => resolve(frontend, entry, done.outcome, deadline).await,
-            Ok(OpAnswer::Read(_) | OpAnswer::Partial(_)) => Err(raced()),
+    for (entry, response) in plain.into_iter().zip(responses) {
+        let result = match response {
+            Ok(BatchOpResponse::Written(done)) => {
+                resolve(accessor, entry, done.outcome, deadline).await
+            }
+            Ok(BatchOpResponse::Read(_) | BatchOpResponse::Partial(_)) => Err(raced()),
             Err(error) => Err(error.into()),
         };
         match result {
@@ -104,15 +106,15 @@ pub(super) async fn write_keys(
     }
     // Write sequentially, because the order determines the positions in lock queues.
     for entry in leased {
-        let done = frontend.write(entry.1.clone(), None, deadline).await?;
-        applied.push(resolve(frontend, entry, done.outcome, deadline).await?);
+        let done = accessor.write(entry.1.clone(), None, deadline).await?;
+        applied.push(resolve(accessor, entry, done.outcome, deadline).await?);
     }
     Ok(())
 }
 
 /// Decides whether a failed condition is a conflict.
 async fn resolve(
-    frontend: &Frontend,
+    accessor: &Accessor,
     (mut guard, mut write): (EntryGuard, Write),
     mut outcome: Outcome,
     deadline: Instant,
@@ -123,12 +125,12 @@ async fn resolve(
     };
     if outcome.kind() == OutcomeKind::ConditionFailed && outcome.found_revision == 0 {
         write.condition = Some(at_revision(0));
-        outcome = frontend.write(write.clone(), None, deadline).await?.outcome;
+        outcome = accessor.write(write.clone(), None, deadline).await?.outcome;
     }
     if outcome.kind() != OutcomeKind::ConditionFailed {
         return Ok(guard.at(outcome.revision));
     }
-    let read = frontend.get(write.key.clone(), false, Revision(0), deadline);
+    let read = accessor.get(write.key.clone(), false, Revision(0), deadline);
     let found = read.await?.record.ok_or_else(raced)?;
     guard.existed = true;
     let is_equal = (&found.value, &found.content_type) == (&put.value, &put.content_type)

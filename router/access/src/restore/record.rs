@@ -6,10 +6,10 @@ use caucus_router::Completion;
 use tokio::time::Instant;
 
 use crate::{
-    AccountChangeError, AuthAction, BackupSelection, ContentsError, Frontend, RESTORED_REVISION_MAX,
+    Accessor, AccountChangeError, AuthAction, BackupSelection, ContentsError, RESTORED_REVISION_MAX,
 };
 
-impl Frontend {
+impl Accessor {
     /// Returns the number of unfinished restores and imports that this node knows of.
     pub fn unfinished_restore_count(&self) -> usize {
         let known = self.shared.auth_cache.now();

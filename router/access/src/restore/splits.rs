@@ -11,7 +11,7 @@ use caucus_router::Error;
 use tokio::time::Instant;
 
 use super::{RestoredMetadata, unavailable};
-use crate::Frontend;
+use crate::Accessor;
 
 /// The requests that add the splits of a backup to a cluster.
 #[derive(Default)]
@@ -98,7 +98,7 @@ fn skip(directory: &SavedDirectory, why: &str, result: &mut RestoredMetadata) {
     }
 }
 
-impl Frontend {
+impl Accessor {
     /// Sets the targets of the directories, and adds the refusals to `result`. The moves continue in the background.
     pub(super) async fn restore_splits(
         &self,

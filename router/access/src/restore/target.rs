@@ -9,12 +9,12 @@ use caucus_router::{Completion, Error};
 use tokio::time::Instant;
 
 use super::error::RestoreError;
-use crate::{AccountChangeError, AuthAction, Frontend};
+use crate::{Accessor, AccountChangeError, AuthAction};
 
 /// The highest revision that a restore may skip to: the largest integer that JSON numbers represent exactly.
 pub const RESTORED_REVISION_MAX: u64 = 1 << 53;
 
-impl Frontend {
+impl Accessor {
     /// Checks that no key has the prefix, and advances the revision beyond `above` unless that is 0. Returns the revision
     /// that new revisions follow.
     pub async fn begin_restore(
@@ -50,12 +50,12 @@ impl Frontend {
         if above == 0 || dry_run {
             return Ok(revision);
         }
-        let (frontend, is_whole) = (self.clone(), prefix.is_empty());
+        let (accessor, is_whole) = (self.clone(), prefix.is_empty());
         let steps = async move {
-            let revision = frontend.skip_to(Revision(above), deadline).await?;
+            let revision = accessor.skip_to(Revision(above), deadline).await?;
             // The restore must not discard the history of the keys outside its prefix.
             if is_whole {
-                frontend.end_history(revision, deadline).await?;
+                accessor.end_history(revision, deadline).await?;
             }
             Ok::<_, Error>(revision)
         };

@@ -10,12 +10,12 @@ use caucus_api::shard::{Item, Record, ZnodeStep, Znodes};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{TxnOp, ZnodeStepKind, znode};
 use caucus_ring::Revision;
-use caucus_router::{Op, OpAnswer};
+use caucus_router::{BatchOpResponse, Op};
 use tokio::time::Instant;
 
 use super::error::RestoreError;
 use super::guard::{EntryGuard, conflict, raced};
-use crate::Frontend;
+use crate::Accessor;
 
 /// The maximum bytes per import transaction, not counting its first record.
 const IMPORT_BYTES_MAX: usize = 512 << 10;
@@ -95,7 +95,7 @@ impl RestoredTrees {
     /// Writes all collected records, and adds the applied entries to `applied`.
     pub(super) async fn write(
         self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         applied: &mut Vec<EntryGuard>,
         deadline: Instant,
     ) -> Result<(), RestoreError> {
@@ -104,7 +104,7 @@ impl RestoredTrees {
         }
         let mut units: Vec<ImportUnit> = Vec::new();
         let mut bytes = 0;
-        let importer = frontend.znode_importer();
+        let importer = accessor.znode_importer();
         for (root, mut step, guard) in self.steps {
             step.importer = importer;
             let more = step.record.as_ref().map_or(0, |record| record.value.len());
@@ -123,9 +123,9 @@ impl RestoredTrees {
             }
         }
         for mut unit in units {
-            if !unit.write(frontend, applied, deadline).await? {
-                unit.check(frontend, applied, deadline).await?;
-                if !unit.steps.is_empty() && !unit.write(frontend, applied, deadline).await? {
+            if !unit.write(accessor, applied, deadline).await? {
+                unit.check(accessor, applied, deadline).await?;
+                if !unit.steps.is_empty() && !unit.write(accessor, applied, deadline).await? {
                     return Err(raced());
                 }
             }
@@ -144,7 +144,7 @@ impl ImportUnit {
     /// Returns whether the guards held.
     async fn write(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         applied: &mut Vec<EntryGuard>,
         deadline: Instant,
     ) -> Result<bool, RestoreError> {
@@ -157,11 +157,11 @@ impl ImportUnit {
         let txn = txn.operation(TxnOp::Znodes(Znodes {
             root: self.root.clone(),
             is_super: true,
-            now_ms: (frontend.options().unix_ms)(),
+            now_ms: (accessor.options().unix_ms)(),
             steps: self.steps.iter().map(|(step, _)| step.clone()).collect(),
             ..Znodes::default()
         }));
-        let done = frontend.execute(txn, None, deadline).await?.possible()?;
+        let done = accessor.execute(txn, None, deadline).await?.possible()?;
         if let Some(refused) = done.refused_znodes() {
             if refused.refusal() == caucus_api::ZnodeRefusal::NoRight {
                 let why = "a znode's ACL forbids the restore: use an empty tree, or the `admin` privilege";
@@ -180,7 +180,7 @@ impl ImportUnit {
     /// Fails if another client has written a guarded znode. Otherwise moves each guard to the current revision.
     async fn check(
         &mut self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         applied: &mut Vec<EntryGuard>,
         deadline: Instant,
     ) -> Result<(), RestoreError> {
@@ -196,9 +196,9 @@ impl ImportUnit {
         }
         for some in guarded.chunks_mut(READS_MAX) {
             let reads = Vec::from_iter(some.iter().map(|(key, ..)| Op::Get { key: key.clone() }));
-            let answers = frontend.batch(reads, deadline).await;
-            for ((key, wanted, guard), answer) in some.iter_mut().zip(answers) {
-                let OpAnswer::Read(read) = answer? else {
+            let responses = accessor.batch(reads, deadline).await;
+            for ((key, wanted, guard), response) in some.iter_mut().zip(responses) {
+                let BatchOpResponse::Read(read) = response? else {
                     return Err(raced());
                 };
                 let revision = read.record.as_ref().map_or(0, |found| found.mod_revision);

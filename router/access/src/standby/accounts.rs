@@ -10,9 +10,9 @@ use caucus_router::{Error, Outcome};
 use prost::Message as _;
 use tokio::time::Instant;
 
-use crate::{Frontend, unavailable};
+use crate::{Accessor, unavailable};
 
-impl Frontend {
+impl Accessor {
     /// Returns the users, roles and quotas with the routing rules and splits, unless they are those of `known_tag`.
     pub async fn standby_accounts(
         &self,

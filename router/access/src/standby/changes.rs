@@ -18,7 +18,7 @@ use futures::stream::{BoxStream, unfold};
 use prost::Message as _;
 use tokio::time::{Instant, sleep_until};
 
-use crate::{AuthAction, Frontend, PendingProgress, Watches};
+use crate::{Accessor, AuthAction, PendingProgress, Watches};
 
 /// The time for which changes are collected.
 const COLLECT_FOR: Duration = Duration::from_millis(20);
@@ -31,7 +31,7 @@ const HEARTBEAT_EVERY: Duration = Duration::from_secs(1);
 /// The ID of the only watch.
 const WATCH: u64 = 0;
 
-impl Frontend {
+impl Accessor {
     /// Returns the changes above a revision, which may be below the floor, as encoded [`ChangeFrame`]s. The stream fails once
     /// the cluster's history is no longer `history`.
     pub async fn standby_changes(
@@ -53,7 +53,7 @@ impl Frontend {
         watches.pace(COLLECT_FOR);
         watches.open(WATCH, &spec, deadline).await?;
         let feed = StandbyFeed {
-            frontend: self.clone(),
+            accessor: self.clone(),
             history,
             watches,
             accounts: self.shared.auth_cache.subscribe(),
@@ -87,7 +87,7 @@ impl Frontend {
 
 /// The state of one stream.
 struct StandbyFeed {
-    frontend: Frontend,
+    accessor: Accessor,
     history: String,
     watches: Watches,
     accounts: watch::Receiver<()>,
@@ -109,7 +109,7 @@ impl StandbyFeed {
                 biased;
                 () = sleep_until(due) => {
                     // This includes every revision that this node has reported to the standby.
-                    self.reach(self.frontend.highest());
+                    self.reach(self.accessor.highest());
                     if due >= self.granted_due && !self.granted.is_in_flight() {
                         self.request_granted();
                     }
@@ -120,7 +120,7 @@ impl StandbyFeed {
                 }
                 // A demotion changes the accounts, and makes the oracle skip to its ceiling.
                 Ok(()) = self.accounts.changed() => self.request_granted(),
-                granted = self.granted.answer() => self.reach(granted.unwrap_or(Revision(0))),
+                granted = self.granted.respond() => self.reach(granted.unwrap_or(Revision(0))),
                 message = self.watches.next() => bytes += self.receive(message.update, &mut changes)?,
             }
         }
@@ -130,7 +130,7 @@ impl StandbyFeed {
 
     /// Appends a frame with the gaps above a revision, if there are any. Nodes learn of a gap before its revision commits.
     fn append_gaps(&self, after: u64, out: &mut BytesMut) {
-        let Some(known) = self.frontend.shared.auth_cache.now().clone() else {
+        let Some(known) = self.accessor.shared.auth_cache.now().clone() else {
             return;
         };
         let mut gaps = known.accounts().following().facts().gaps;
@@ -169,7 +169,7 @@ impl StandbyFeed {
     fn request_granted(&mut self) {
         self.granted = PendingProgress::default();
         self.granted
-            .request_progress(&self.frontend, Duration::ZERO);
+            .request_progress(&self.accessor, Duration::ZERO);
         self.granted_due = Instant::now() + GRANTED_EVERY;
     }
 
@@ -183,11 +183,11 @@ impl StandbyFeed {
     /// Fails unless the reader may still continue the same history, as far as this node knows.
     fn check(&self) -> Result<(), String> {
         let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
-        let known = self.frontend.shared.auth_cache.now().clone();
-        let Some(known) = known.filter(|_| self.frontend.may(admin)) else {
+        let known = self.accessor.shared.auth_cache.now().clone();
+        let Some(known) = known.filter(|_| self.accessor.may(admin)) else {
             return Err("the user has lost the `admin` privilege".to_owned());
         };
-        match self.frontend.copyable_history(known.accounts()) {
+        match self.accessor.copyable_history(known.accounts()) {
             Ok(history) if history == self.history => Ok(()),
             Ok(_) => Err("a group recovery, restore or import has replaced the history".to_owned()),
             Err(error) => Err(error.reason.to_string()),

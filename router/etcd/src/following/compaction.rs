@@ -22,7 +22,7 @@ impl EtcdServices {
                 return Ok(None);
             }
             let revision = Revision(u64::try_from(request.revision).or(Err(Refusal::Compacted))?);
-            let granted = self.frontend.check_granted(revision, deadline).await;
+            let granted = self.accessor.check_granted(revision, deadline).await;
             granted.map_err(refused)?;
             let forwarded = self.forward(request, deadline).await;
             let is_physical = match &forwarded {
@@ -32,7 +32,7 @@ impl EtcdServices {
                 Ok(None) | Err(_) => return forwarded,
             };
             // The driver would copy etcd's floor only with its next poll.
-            let system = self.frontend.as_system();
+            let system = self.accessor.as_system();
             match system.raise_floor(revision, is_physical, deadline).await {
                 Err(error) if !matches!(error.reason, Reason::Compacted { .. }) => {
                     Err(refused(error))

@@ -46,7 +46,7 @@ impl EtcdServices {
             let Some(etcd) = self.target(class, deadline).await? else {
                 return Ok(None);
             };
-            let admitted = self.frontend.admit_forwarded(request.action(), deadline);
+            let admitted = self.accessor.admit_forwarded(request.action(), deadline);
             let mut permit = admitted.await.map_err(not_leased)?;
             if is_blocking {
                 permit.begin_waiting();
@@ -82,10 +82,10 @@ impl EtcdServices {
         class: CallClass,
         deadline: Instant,
     ) -> Result<Option<FollowedEtcd<'_>>, Status> {
-        if follower(&self.frontend).is_none() {
+        if follower(&self.accessor).is_none() {
             return Ok(None);
         }
-        self.frontend.load_following(true, deadline).await;
+        self.accessor.load_following(true, deadline).await;
         if let CallClass::Read {
             is_serializable,
             revision,
@@ -99,7 +99,7 @@ impl EtcdServices {
                 return Ok(None);
             }
         }
-        FollowedEtcd::find(&self.frontend, deadline).await
+        FollowedEtcd::find(&self.accessor, deadline).await
     }
 
     /// Requires write permission on the keys of the leases that a call uses, as etcd does.
@@ -117,7 +117,7 @@ impl EtcdServices {
             let lease = request.send(etcd.connection()?, deadline).await?;
             for key in &lease.keys {
                 let allowed = self
-                    .frontend
+                    .accessor
                     .allow(AuthAction::Key(Access::Write, key), deadline);
                 allowed.await.map_err(refused)?;
             }
@@ -152,7 +152,7 @@ async fn relay<Q: EtcdRpc>(
     class: CallClass,
     deadline: Instant,
 ) -> Result<Option<Q::Response>, Status> {
-    while let Some(etcd) = FollowedEtcd::find(&services.frontend, deadline).await? {
+    while let Some(etcd) = FollowedEtcd::find(&services.accessor, deadline).await? {
         let sending = request.send(etcd.connection()?, deadline);
         let result = match class {
             CallClass::Write => Some(sending.await),

@@ -50,7 +50,7 @@ impl EtcdServices {
         let (this, request) = (self.clone(), *request);
         Box::pin(caucus_router::Completion::new(async move {
             let slot = this
-                .frontend
+                .accessor
                 .reserve_lease(None, deadline)
                 .await
                 .map_err(refused)?;
@@ -73,7 +73,7 @@ impl EtcdServices {
             };
             for key in &lease.keys {
                 let allowed = self
-                    .frontend
+                    .accessor
                     .allow(AuthAction::Key(Access::Read, key), deadline);
                 allowed.await.map_err(refused)?;
             }
@@ -92,9 +92,9 @@ impl EtcdServices {
                 return Ok(None);
             };
             let all = AuthAction::Range(Access::Read, &[], &[]);
-            if self.frontend.judge(&all) != Some(Ok(())) {
-                self.frontend.check_readable().map_err(refused)?;
-                let visible = self.frontend.leases(deadline).await.map_err(not_leased)?;
+            if self.accessor.judge(&all) != Some(Ok(())) {
+                self.accessor.check_readable().map_err(refused)?;
+                let visible = self.accessor.leases(deadline).await.map_err(not_leased)?;
                 let visible: HashSet<u64> = visible.iter().map(|lease| lease.id).collect();
                 listed
                     .leases
@@ -126,7 +126,7 @@ impl EtcdServices {
             }
             let until = until.unwrap_or_else(|| Instant::now() + WAIT_MAX);
             let response = self.forward_until(&*request, *deadline, until).await?;
-            *deadline = Instant::now() + self.frontend.options().timeout;
+            *deadline = Instant::now() + self.accessor.options().timeout;
             Ok(response)
         })
     }

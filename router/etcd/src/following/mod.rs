@@ -7,7 +7,7 @@
 //!  linearizable read ─▶ etcd's revision ─▶ the frontier reaches it ─▶ served locally
 //! ```
 //!
-//! The services enter this module only if [`may_follow`](caucus_access::Frontend::may_follow) holds. Its entry points return
+//! The services enter this module only if [`may_follow`](caucus_access::Accessor::may_follow) holds. Its entry points return
 //! boxed futures, which keeps those of the services small. The result `None` means that this cluster serves the call.
 
 mod calls;

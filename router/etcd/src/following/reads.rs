@@ -21,16 +21,16 @@ impl EtcdServices {
     #[cold]
     pub(crate) fn catch_up(&self, deadline: Instant) -> BoxFuture<'_, Result<bool, Status>> {
         Box::pin(async move {
-            if follower(&self.frontend).is_none() {
+            if follower(&self.accessor).is_none() {
                 return Ok(false);
             }
             // The cluster may have started to follow while this node was down.
-            self.frontend.load_following(false, deadline).await;
-            let Some(etcd) = FollowedEtcd::find(&self.frontend, deadline).await? else {
+            self.accessor.load_following(false, deadline).await;
+            let Some(etcd) = FollowedEtcd::find(&self.accessor, deadline).await? else {
                 return Ok(false);
             };
             if !etcd.state.is_complete {
-                self.frontend.check_readable().map_err(refused)?;
+                self.accessor.check_readable().map_err(refused)?;
             }
             let reaching = timeout_at(deadline, reach_source(&etcd, deadline));
             match etcd.until_promoted(reaching).await {
@@ -56,17 +56,17 @@ impl EtcdServices {
 
     /// Whether the revision in a request may be above the frontier of a follower.
     pub(crate) fn is_unseen(&self, revision: i64) -> bool {
-        let is_above = |revision: u64| revision > self.frontend.highest().0;
+        let is_above = |revision: u64| revision > self.accessor.highest().0;
         u64::try_from(revision).is_ok_and(is_above) && self.is_following()
     }
 
     fn is_following(&self) -> bool {
-        follower(&self.frontend).is_some_and(Follower::is_active)
+        follower(&self.accessor).is_some_and(Follower::is_active)
     }
 
     /// Whether the source has keys that this cluster cannot store.
     pub(super) fn lacks_keys(&self) -> bool {
-        follower(&self.frontend).is_some_and(|follower| !follower.state().skipped.is_empty())
+        follower(&self.accessor).is_some_and(|follower| !follower.state().skipped.is_empty())
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_etcd_wire::Refusal;
 use caucus_follow::etcd::EtcdConnection;
 use caucus_follow::{FollowError, FollowState, Follower, FollowerSlot, Source};
@@ -28,14 +28,14 @@ impl Default for HeldCalls {
     }
 }
 
-fn hold(frontend: &Frontend) -> Result<SemaphorePermit<'_>, Status> {
-    let place = frontend.extension::<HeldCalls>().0.try_acquire();
+fn hold(accessor: &Accessor) -> Result<SemaphorePermit<'_>, Status> {
+    let place = accessor.extension::<HeldCalls>().0.try_acquire();
     place.map_err(|_| Refusal::TooManyRequests.into())
 }
 
 /// Returns the node's follower, if the server has one.
-pub(super) fn follower(frontend: &Frontend) -> Option<&Follower> {
-    frontend.extension::<FollowerSlot>().0.get()
+pub(super) fn follower(accessor: &Accessor) -> Option<&Follower> {
+    accessor.extension::<FollowerSlot>().0.get()
 }
 
 /// Converts the failure of a request to this cluster.
@@ -45,7 +45,7 @@ pub(super) fn unavailable(error: FollowError) -> Status {
 
 /// The followed etcd, for one attempt of a call.
 pub(super) struct FollowedEtcd<'a> {
-    frontend: &'a Frontend,
+    accessor: &'a Accessor,
     pub(super) follower: &'a Follower,
     /// The state that this node knew before the attempt.
     pub(super) state: Arc<FollowState>,
@@ -56,10 +56,10 @@ pub(super) struct FollowedEtcd<'a> {
 impl<'a> FollowedEtcd<'a> {
     /// Returns the followed etcd, or `None` if this cluster serves the call.
     pub(super) async fn find(
-        frontend: &'a Frontend,
+        accessor: &'a Accessor,
         deadline: Instant,
     ) -> Result<Option<FollowedEtcd<'a>>, Status> {
-        let Some(follower) = follower(frontend) else {
+        let Some(follower) = follower(accessor) else {
             return Ok(None);
         };
         loop {
@@ -70,7 +70,7 @@ impl<'a> FollowedEtcd<'a> {
                 CallTarget::Etcd => {
                     let source = follower.source(&state).map_err(unavailable)?;
                     return Ok(Some(FollowedEtcd {
-                        frontend,
+                        accessor,
                         follower,
                         state,
                         source,
@@ -78,10 +78,10 @@ impl<'a> FollowedEtcd<'a> {
                     }));
                 }
                 // The check passes only if the state has just changed.
-                CallTarget::Closed => frontend.check_readable().map_err(refused)?,
+                CallTarget::Closed => accessor.check_readable().map_err(refused)?,
                 CallTarget::Pending => {}
             }
-            let _place = hold(frontend)?;
+            let _place = hold(accessor)?;
             let changed = follower.wait_for(|state| CallTarget::of(state) != target);
             timeout_at(deadline, changed)
                 .await
@@ -115,7 +115,7 @@ impl<'a> FollowedEtcd<'a> {
     /// Holds a call that etcd's alarm has rejected, until another attempt is worthwhile. Fails with `rejection` unless the
     /// alarm is the fence of this cluster.
     pub(super) async fn await_outcome(&self, rejection: Status) -> Result<(), Status> {
-        let _place = hold(self.frontend)?;
+        let _place = hold(self.accessor)?;
         let now = self.current_state().await?;
         if is_foreign_alarm(&self.state, &now) {
             return Err(rejection);

@@ -44,10 +44,10 @@ fn key_value(key: &Bytes, record: &Record) -> KeyValue {
 }
 
 /// Splits a response's events into fragments, for a client that can reassemble them.
-pub(super) fn divided(answer: WatchResponse, events: Vec<EtcdEvent>) -> Vec<WatchResponse> {
+pub(super) fn divided(response: WatchResponse, events: Vec<EtcdEvent>) -> Vec<WatchResponse> {
     let part = || WatchResponse {
         fragment: true,
-        ..answer.clone()
+        ..response.clone()
     };
     let mut parts = vec![part()];
     let mut bytes = 0;
@@ -81,13 +81,13 @@ mod tests {
             }),
             ..EtcdEvent::default()
         };
-        let answer = WatchResponse {
+        let response = WatchResponse {
             watch_id: 7,
             ..WatchResponse::default()
         };
         let shape = |sizes: &[usize]| -> Vec<(usize, bool)> {
             let events = sizes.iter().map(|size| event(*size)).collect();
-            let parts = divided(answer.clone(), events);
+            let parts = divided(response.clone(), events);
             assert!(parts.iter().all(|part| part.watch_id == 7));
             let parts = parts.iter();
             parts

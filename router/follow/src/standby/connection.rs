@@ -5,7 +5,7 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_sdk::{Ask, Endpoints, Error, encoded};
+use caucus_sdk::{ApiRequest, Endpoints, Error, encoded};
 use caucus_sync::Mutex;
 use caucus_tls::ClientPem;
 use http_body_util::BodyExt as _;
@@ -94,7 +94,7 @@ impl PrimaryConnection {
             level: u32,
         }
 
-        let request = Ask::new(Method::GET, "/v1/cluster".to_owned()).fail_fast();
+        let request = ApiRequest::new(Method::GET, "/v1/cluster".to_owned()).fail_fast();
         let endpoint = self.endpoints.in_use();
         let response = self.endpoints.send_for::<ClusterLevel>(&request).await;
         let cluster = response.map_err(|error| self.failed(endpoint, &error))?;
@@ -115,7 +115,7 @@ impl PrimaryConnection {
         self.send(request).await
     }
 
-    async fn send<R: Message + Default>(&self, request: Ask) -> Result<R, SourceError> {
+    async fn send<R: Message + Default>(&self, request: ApiRequest) -> Result<R, SourceError> {
         let endpoint = self.endpoints.in_use();
         let response = self.endpoints.send(&request).await;
         R::decode(response.map_err(|error| self.failed(endpoint, &error))?).map_err(malformed)
@@ -166,9 +166,9 @@ impl PrimaryConnection {
     }
 }
 
-fn request(method: Method, route: &str) -> Ask {
+fn request(method: Method, route: &str) -> ApiRequest {
     // The driver reports each outage, and schedules the retries.
-    Ask::new(method, format!("/v1/standby/{route}")).fail_fast()
+    ApiRequest::new(method, format!("/v1/standby/{route}")).fail_fast()
 }
 
 pub(super) fn malformed(defect: impl Display) -> SourceError {

@@ -11,7 +11,7 @@ use crate::support::listen;
 
 /// Keeps the ordinary queue occupied until the returned tasks end.
 async fn flood(node: &InProcessNode) -> JoinSet<()> {
-    let gate = node.frontend.extension::<AdmissionGate>();
+    let gate = node.accessor.extension::<AdmissionGate>();
     let mut crowd = JoinSet::new();
     for _ in 0..2000 {
         let gate = gate.clone();
@@ -30,7 +30,7 @@ async fn flood(node: &InProcessNode) -> JoinSet<()> {
 #[tokio::test]
 async fn a_queued_request_is_refused_only_if_it_misses_its_deadline() {
     let node = InProcessNode::start(&Default::default()).await;
-    let (addr, stop, server) = listen(&node.frontend, Default::default()).await;
+    let (addr, stop, server) = listen(&node.accessor, Default::default()).await;
     let mut crowd = flood(&node).await;
 
     let mut client = Client::connect(&addr).await;
@@ -70,7 +70,7 @@ async fn the_gate_ignores_the_deadline_of_an_anonymous_request() {
     user_with_role(&node, "{}").await;
     // The flood never lets a paused clock advance.
     tokio::time::resume();
-    let (addr, stop, server) = listen(&node.frontend, Default::default()).await;
+    let (addr, stop, server) = listen(&node.accessor, Default::default()).await;
     let mut crowd = flood(&node).await;
 
     let mut client = Client::connect(&addr).await;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use caucus_access::{CachedAuth, Peer};
 use caucus_etcd_server::{Database, EtcdOptions, Mount, NodeFacts};
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_http::{Hooks, Server, ServerOptions};
 use caucus_node::{NodeHooks, NodeSettings};
 use caucus_placement::{Bootstrap, Voter};
@@ -110,10 +110,10 @@ pub(crate) fn hooks() -> NodeHooks {
     }
 }
 
-pub(crate) fn server(frontend: &Frontend) -> Arc<Server> {
+pub(crate) fn server(accessor: &Accessor) -> Arc<Server> {
     let (node, shutdown) = (Arc::new(NoFacts), CancellationToken::new());
     let etcd = Mount::new(
-        frontend.clone(),
+        accessor.clone(),
         node,
         EtcdOptions::default(),
         shutdown.clone(),
@@ -131,7 +131,7 @@ pub(crate) fn server(frontend: &Frontend) -> Arc<Server> {
         shutdown_grace: LIMIT,
         origins: Vec::new(),
     };
-    Arc::new(Server::new(frontend.clone(), hooks, options, shutdown))
+    Arc::new(Server::new(accessor.clone(), hooks, options, shutdown))
 }
 
 pub(crate) fn zookeeper_options() -> Options {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_fuzz::LiveHeap;
 use caucus_recipes::barriers::{self, PARTIES_MAX};
 use tokio::time::{Instant, sleep, timeout};
@@ -31,21 +31,21 @@ async fn retained_bytes(request: impl Future) -> usize {
 }
 
 /// Returns the bytes that a party retains while it waits to enter, and to leave, beside `others` parties.
-async fn party_bytes(frontend: &Frontend, name: &str, others: usize) -> [usize; 2] {
+async fn party_bytes(accessor: &Accessor, name: &str, others: usize) -> [usize; 2] {
     let mut txn = TxnBuilder::new();
     for party in 0..others {
         let key = format!("/@barrier/{name}/in/{party:016x}");
         txn = txn.put(&key.into(), Put::default());
     }
-    frontend.execute(txn, None, deadline()).await.unwrap();
+    accessor.execute(txn, None, deadline()).await.unwrap();
     let enter =
-        |parties| barriers::enter(frontend, name, (parties, 600), None, deadline(), deadline());
+        |parties| barriers::enter(accessor, name, (parties, 600), None, deadline(), deadline());
     let entering = retained_bytes(enter(PARTIES_MAX)).await;
     // The cancelled party leaves meanwhile.
     sleep(STEP).await;
     let last = enter(others + 1).await.unwrap();
     let leave = barriers::leave(
-        frontend,
+        accessor,
         name,
         (&last.key, last.token),
         deadline(),
@@ -58,7 +58,7 @@ async fn party_bytes(frontend: &Frontend, name: &str, others: usize) -> [usize; 
 async fn a_waiting_party_retains_no_keys_of_other_parties() {
     const OTHERS: usize = 1_000;
     let node = InProcessNode::start(&Default::default()).await;
-    let system = node.frontend.as_system();
+    let system = node.accessor.as_system();
     let small = party_bytes(&system, "small", 1).await;
     let large = party_bytes(&system, "large", OTHERS).await;
     for (step, (small, large)) in ["enter", "leave"].iter().zip(small.into_iter().zip(large)) {

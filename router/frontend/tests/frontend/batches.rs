@@ -11,10 +11,10 @@ use crate::support;
 use bytes::Bytes;
 use caucus_api::shard::{Found, Record};
 use caucus_api::{Failure, ReplyBody, RequestBody};
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_frontend::http::HttpOptions;
 use caucus_node_client::AuthCache;
-use caucus_router::{Op, OpAnswer};
+use caucus_router::{BatchOpResponse, Op};
 use serde_json::{Value, json};
 use support::FrontendServer;
 use support::client::Client;
@@ -42,10 +42,10 @@ async fn operations_return_independent_results_in_order() {
         {"put": {"key": "k", "value": "x", "value64": "eA=="}},
         {"get": {}},
     ]});
-    let answer = client.batch(&body).await;
-    assert_eq!(answer.status, 200);
-    let answer = answer.json();
-    let results = answer["results"].as_array().unwrap();
+    let response = client.batch(&body).await;
+    assert_eq!(response.status, 200);
+    let response = response.json();
+    let results = response["results"].as_array().unwrap();
     let code = |at: usize| results[at]["error"]["code"].as_str().unwrap_or("none");
     for at in [0, 1, 2, 3, 4, 5, 9] {
         assert_eq!(results[at]["put"]["version"], 1, "{at}: {}", results[at]);
@@ -60,7 +60,7 @@ async fn operations_return_independent_results_in_order() {
     assert_eq!(code(11), "condition_failed");
     assert_eq!(code(12), "malformed_json");
     assert_eq!(code(13), "key_empty");
-    assert!(answer["revision"].as_u64().unwrap() >= 7);
+    assert!(response["revision"].as_u64().unwrap() >= 7);
 
     for (key, content_type, value) in [
         ("/a/1/x", "text/plain", json!("text")),
@@ -110,13 +110,13 @@ async fn transient_failures_are_retried_with_the_same_ids() {
     let operations: Vec<Value> = (0..20)
         .map(|n| json!({"put": {"key": format!("/d{n}/s/k"), "value": n}}))
         .collect();
-    let answer = client
+    let response = client
         .batch(&json!({"operations": operations}))
         .await
         .json();
-    let results = answer["results"].as_array().unwrap();
+    let results = response["results"].as_array().unwrap();
     let failed: Vec<_> = results.iter().filter(|r| r.get("put").is_none()).collect();
-    assert_eq!(failed.len(), 1, "{answer}");
+    assert_eq!(failed.len(), 1, "{response}");
     assert_eq!(failed[0]["error"]["code"], "no_space");
     assert_eq!(failed[0]["error"]["outcome"], "not_applied");
     let put = |result: &&Value| result["put"]["version"] == 1;
@@ -142,21 +142,21 @@ async fn invalid_batch_requests_are_rejected() {
         r#"{"operations": [], "nope": 1}"#,
         r#"{"operations": [{"get": {"key": 7}}]}"#,
     ] {
-        let answer = client.send("POST", "/v1/batch", &[], body).await;
-        let problem = answer.is_problem(400, "malformed_json");
+        let response = client.send("POST", "/v1/batch", &[], body).await;
+        let problem = response.is_problem(400, "malformed_json");
         assert_eq!(problem["outcome"], "not_applied");
     }
     let empty = client.batch(&json!({"operations": []})).await.json();
     assert_eq!(empty, json!({"results": [], "revision": 0}));
     let many = vec![json!({"get": {"key": "k"}}); 1025];
-    let answer = client.batch(&json!({"operations": many})).await;
-    answer.is_problem(400, "too_many_operations");
+    let response = client.batch(&json!({"operations": many})).await;
+    response.is_problem(400, "too_many_operations");
     let large = vec![b' '; (3 << 19) + 1];
-    let answer = client.send("POST", "/v1/batch", &[], large).await;
-    answer.is_problem(413, "body_too_large");
-    let answer = client.get("/v1/batch").await;
-    answer.is_problem(405, "method_not_allowed");
-    assert_eq!(answer.header("allow"), Some("POST"));
+    let response = client.send("POST", "/v1/batch", &[], large).await;
+    response.is_problem(413, "body_too_large");
+    let response = client.get("/v1/batch").await;
+    response.is_problem(405, "method_not_allowed");
+    assert_eq!(response.header("allow"), Some("POST"));
 }
 
 #[tokio::test]
@@ -167,9 +167,9 @@ async fn a_large_response_is_encoded_in_chunks() {
     for mut client in [server.client().await, server.http2_client().await] {
         for count in [0, 4, 5] {
             let gets = vec![json!({"get": {"key": "big"}}); count];
-            let answer = client.batch(&json!({ "operations": gets })).await;
-            assert_eq!(answer.header("content-length").is_none(), count > 4);
-            let body = answer.json();
+            let response = client.batch(&json!({ "operations": gets })).await;
+            assert_eq!(response.header("content-length").is_none(), count > 4);
+            let body = response.json();
             let results = body["results"].as_array().unwrap();
             assert!(body["revision"].is_u64() && results.len() == count);
             assert!(results.iter().all(|it| it["get"]["value"] == value));
@@ -194,7 +194,7 @@ async fn repeated_reads_of_a_key_share_one_buffer() {
     let deadline = Instant::now() + Duration::from_secs(10);
     let results = router.batch(gets, deadline).await;
     let buffer = |at: usize| match &results[at] {
-        Ok(OpAnswer::Read(read)) => read.record.as_ref().unwrap().value.as_ptr(),
+        Ok(BatchOpResponse::Read(read)) => read.record.as_ref().unwrap().value.as_ptr(),
         other => panic!("{other:?}"),
     };
     assert_eq!(buffer(1), buffer(2));
@@ -224,8 +224,8 @@ async fn values_fetched_before_the_response() -> usize {
     };
     let open = Mutex::default();
     let router = router(Arc::new(CallbackGroups { respond, open }), || ());
-    let frontend = Frontend::new(router, AuthCache::without_users(), None);
-    let (address, stop, _) = support::listen(&frontend, HttpOptions::default()).await;
+    let accessor = Accessor::new(router, AuthCache::without_users(), None);
+    let (address, stop, _) = support::listen(&accessor, HttpOptions::default()).await;
     let gets = (0..1024).map(|key| json!({"get": {"key": key.to_string()}}));
     let body = json!({ "operations": Vec::from_iter(gets) }).to_string();
     let request = format!(
@@ -249,7 +249,7 @@ async fn large_values_are_fetched_as_the_client_reads() {
 #[tokio::test]
 async fn a_partial_read_keeps_its_order_among_the_writes_of_its_key() {
     let node = InProcessNode::start(&Default::default()).await;
-    let (address, stop, _) = support::listen(&node.frontend, HttpOptions::default()).await;
+    let (address, stop, _) = support::listen(&node.accessor, HttpOptions::default()).await;
     let [old, new] = ["o", "n"].map(|it| it.repeat(40 << 10));
     let put = |key: &str, value: &str| json!({"put": {"key": key, "value": value}});
     let get = |key: &str| json!({"get": {"key": key}});
@@ -278,8 +278,12 @@ async fn a_partial_read_keeps_its_order_among_the_writes_of_its_key() {
         value_bytes_max,
     });
     let deadline = Instant::now() + Duration::from_secs(60);
-    let results = node.frontend.batch(ops.into(), deadline).await;
-    let [Ok(OpAnswer::Read(_)), Ok(OpAnswer::Partial(read))] = &results[..] else {
+    let results = node.accessor.batch(ops.into(), deadline).await;
+    let [
+        Ok(BatchOpResponse::Read(_)),
+        Ok(BatchOpResponse::Partial(read)),
+    ] = &results[..]
+    else {
         panic!("only a value above the limit is omitted");
     };
     assert_eq!(read.value_bytes(), 40 << 10);

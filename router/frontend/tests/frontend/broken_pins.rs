@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use caucus_api::shard::{
-    Answer, Followed, Item, Ranged, Record, Reply, Request, SessionProgress, TxnDone,
+    Followed, Item, OpResponse, Ranged, Record, Reply, Request, SessionProgress, TxnDone,
 };
-use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, TxnOpAnswer};
-use caucus_frontend::Frontend;
+use caucus_api::{Failure, Groups, ReplyBody, ReplyTo, RequestBody, TxnOpResponse};
+use caucus_frontend::Accessor;
 use caucus_frontend::http::HttpOptions;
 use caucus_node_client::AuthCache;
 use caucus_recipes::Freshness;
@@ -54,8 +54,8 @@ impl OvertakingGroups {
                 ..Record::default()
             }),
         };
-        let answers = [vec![counter], Vec::new()].map(|items| Answer {
-            answer: Some(TxnOpAnswer::Ranged(Ranged {
+        let responses = [vec![counter], Vec::new()].map(|items| OpResponse {
+            response: Some(TxnOpResponse::Ranged(Ranged {
                 items,
                 ..Ranged::default()
             })),
@@ -63,7 +63,7 @@ impl OvertakingGroups {
         ReplyBody::Txn(TxnDone {
             revision: self.latest(),
             path: vec![true],
-            answers: answers.into(),
+            responses: responses.into(),
             ..TxnDone::default()
         })
     }
@@ -105,12 +105,12 @@ impl Groups for OvertakingGroups {
 }
 
 /// Checks that a reader lists once before the compaction and once after it, both times with a pin.
-async fn assert_restarts(name: &str, read: impl AsyncFnOnce(&Frontend)) {
+async fn assert_restarts(name: &str, read: impl AsyncFnOnce(&Accessor)) {
     let groups = Arc::new(OvertakingGroups::default());
     let oracle = groups.clone();
     let router = router_with_oracle(groups.clone(), move || oracle.latest());
-    let frontend = Frontend::new(router, AuthCache::without_users(), None);
-    timeout(LIMIT, read(&frontend)).await.expect(name);
+    let accessor = Accessor::new(router, AuthCache::without_users(), None);
+    timeout(LIMIT, read(&accessor)).await.expect(name);
     let expected = BTreeSet::from([(BEFORE, true), (AFTER, true)]);
     assert_eq!(*groups.listings.lock().unwrap(), expected, "{name}");
 }
@@ -119,39 +119,39 @@ async fn assert_restarts(name: &str, read: impl AsyncFnOnce(&Frontend)) {
 async fn a_read_that_has_sent_nothing_restarts_after_a_broken_pin() {
     let deadline = Instant::now() + LIMIT;
     let layers = [Path::parse("shop/").unwrap()];
-    assert_restarts("a configuration watch", async |frontend: &Frontend| {
-        let opened = ConfigWatch::open(frontend, &layers[0], Revision(BEFORE), deadline);
+    assert_restarts("a configuration watch", async |accessor: &Accessor| {
+        let opened = ConfigWatch::open(accessor, &layers[0], Revision(BEFORE), deadline);
         let mut watch = opened.await.unwrap();
         let page = watch.page(None, deadline).await.unwrap();
         assert_eq!(page.revision, Revision(AFTER));
     })
     .await;
-    assert_restarts("merged layers", async |frontend: &Frontend| {
-        let merged = config::effective(frontend, &layers, ReadPoint::default(), deadline).await;
+    assert_restarts("merged layers", async |accessor: &Accessor| {
+        let merged = config::effective(accessor, &layers, ReadPoint::default(), deadline).await;
         assert_eq!(merged.unwrap().1, Revision(AFTER));
     })
     .await;
-    assert_restarts("a registry scan", async |frontend: &Frontend| {
-        let opened = RegistryScan::latest(frontend, None, deadline);
+    assert_restarts("a registry scan", async |accessor: &Accessor| {
+        let opened = RegistryScan::latest(accessor, None, deadline);
         let mut scan = opened.await.unwrap();
         scan.next(deadline).await.unwrap();
         assert_eq!(scan.revision(), Revision(AFTER));
     })
     .await;
-    assert_restarts("a service watch", async |frontend: &Frontend| {
-        ServiceWatch::open(frontend, "web", Freshness::Latest, deadline)
+    assert_restarts("a service watch", async |accessor: &Accessor| {
+        ServiceWatch::open(accessor, "web", Freshness::Latest, deadline)
             .await
             .unwrap();
     })
     .await;
-    assert_restarts("a topic page", async |frontend: &Frontend| {
+    assert_restarts("a topic page", async |accessor: &Accessor| {
         let (from, generation) = (StartOffset::First, TopicGeneration::ANY);
-        let page = topics::page(frontend, "t", from, generation, (1, 1), deadline);
+        let page = topics::page(accessor, "t", from, generation, (1, 1), deadline);
         assert_eq!(page.await.unwrap().next, 1);
     })
     .await;
-    assert_restarts("an HTTP watch", async |frontend: &Frontend| {
-        let (addr, stop, task) = listen(frontend, HttpOptions::default()).await;
+    assert_restarts("an HTTP watch", async |accessor: &Accessor| {
+        let (addr, stop, task) = listen(accessor, HttpOptions::default()).await;
         let mut client = Client::connect(&addr).await;
         let body = client.get("/v1/watch?key=/a&initial").await.body;
         let body = String::from_utf8_lossy(&body);

@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::placement::{self, Backing, LastGrantedRevision};
 use caucus_api::shard::{
-    Answer, EarlyGrant, Followed, Put, Reply, Request, SessionProgress, TxnDone, Write,
+    EarlyGrant, Followed, OpResponse, Put, Reply, Request, SessionProgress, TxnDone, Write,
 };
 use caucus_api::{
     Failure, Groups, LeaseStepKind, PlacementResponseBody, ReplyBody, ReplyTo, RequestBody, TxnOp,
-    TxnOpAnswer, WriteAction,
+    TxnOpResponse, WriteAction,
 };
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_node_client::{
     AuthCache, LinksOptions, LocalPlacement, Maps, NodeLinks, PlacementClient,
 };
@@ -121,12 +121,12 @@ pub(crate) fn router_with_map(
 }
 
 /// Returns the response to a transaction whose operations all have the same result.
-fn executed(answer: TxnOpAnswer, operations: usize) -> ReplyBody {
-    let answer = Some(answer);
+fn executed(response: TxnOpResponse, operations: usize) -> ReplyBody {
+    let response = Some(response);
     ReplyBody::Txn(TxnDone {
         revision: 5,
         path: vec![true],
-        answers: vec![Answer { answer }; operations],
+        responses: vec![OpResponse { response }; operations],
         ..TxnDone::default()
     })
 }
@@ -149,7 +149,7 @@ async fn a_subscription_that_is_cancelled_after_its_watch_ended_reads_again() {
             let failure = Failure::Invalid("second read".to_owned());
             Some(ReplyBody::Error(failure.into()))
         }
-        RequestBody::Write(_) => Some(executed(TxnOpAnswer::Ranged(Default::default()), 2)),
+        RequestBody::Write(_) => Some(executed(TxnOpResponse::Ranged(Default::default()), 2)),
         RequestBody::Follow(follow) if follow.partial => Some(ReplyBody::Followed(Followed {
             position: 9,
             ..Followed::default()
@@ -166,8 +166,8 @@ async fn a_subscription_that_is_cancelled_after_its_watch_ended_reads_again() {
             RESTARTING.notify_one();
         }
     });
-    let frontend = Frontend::new(router, AuthCache::without_users(), None);
-    let opened = Subscription::open(&frontend, "t", StartOffset::First, Instant::now() + LIMIT);
+    let accessor = Accessor::new(router, AuthCache::without_users(), None);
+    let opened = Subscription::open(&accessor, "t", StartOffset::First, Instant::now() + LIMIT);
     let mut subscription = opened.await.unwrap();
     cancel_at(&RESTARTING, subscription.next()).await;
     let next = timeout(LIMIT, subscription.next()).await;
@@ -222,7 +222,7 @@ async fn a_cancelled_put_still_registers_the_lease_that_it_opened() {
     };
     reply(Reply {
         call: open.call,
-        body: Some(executed(TxnOpAnswer::Lease(Default::default()), 1)),
+        body: Some(executed(TxnOpResponse::Lease(Default::default()), 1)),
         ..Reply::default()
     });
     assert_eq!(lease_step_kind(open), Some(LeaseStepKind::Open));

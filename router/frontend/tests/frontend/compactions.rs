@@ -114,7 +114,7 @@ async fn a_compaction_that_may_have_met_its_own_effect_has_an_unknown_outcome() 
 async fn compaction_by_age_uses_the_stored_ages() {
     const MINUTE: Duration = Duration::from_secs(60);
     let node = InProcessNode::start(&Default::default()).await;
-    let (system, router) = (node.frontend.as_system(), &node.serving().router);
+    let (system, router) = (node.accessor.as_system(), &node.serving().router);
     let mut revisions = Vec::new();
     for pause in [2 * MINUTE, 2 * MINUTE + MINUTE / 2] {
         let put = TxnBuilder::new().put(&"/a/key".into(), Put::default());

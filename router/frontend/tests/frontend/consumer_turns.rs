@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_recipes::topics::{self, Error, Message, StartOffset, TopicGeneration};
 use caucus_ring::Revision;
 use caucus_router::Reason;
@@ -21,9 +21,9 @@ fn deadline() -> Instant {
     Instant::now() + Duration::from_secs(10)
 }
 
-async fn start() -> (InProcessNode, Frontend) {
+async fn start() -> (InProcessNode, Accessor) {
     let node = InProcessNode::start(&Default::default()).await;
-    let system = node.frontend.as_system();
+    let system = node.accessor.as_system();
     let messages = vec![Message::default(); 100];
     topics::publish(&system, "t", messages, None, deadline())
         .await
@@ -34,16 +34,16 @@ async fn start() -> (InProcessNode, Frontend) {
     (node, system)
 }
 
-async fn fetch(frontend: &Frontend) -> Result<u64, Error> {
+async fn fetch(accessor: &Accessor) -> Result<u64, Error> {
     let stop = CancellationToken::new();
-    let (waiting, timeout) = ((Instant::now(), &stop), frontend.options().timeout);
-    let fetched = topics::fetch(frontend, "t", "c", ("m", 1, STEP), waiting, timeout).await?;
+    let (waiting, timeout) = ((Instant::now(), &stop), accessor.options().timeout);
+    let fetched = topics::fetch(accessor, "t", "c", ("m", 1, STEP), waiting, timeout).await?;
     Ok(fetched.messages[0].offset)
 }
 
 /// Returns the number of writes since the consumer's creation.
-async fn writes(frontend: &Frontend) -> u64 {
-    let read = frontend.get(Bytes::from(KEY), false, Revision(0), deadline());
+async fn writes(accessor: &Accessor) -> u64 {
+    let read = accessor.get(Bytes::from(KEY), false, Revision(0), deadline());
     read.await.unwrap().record.unwrap().version - 1
 }
 
@@ -134,7 +134,7 @@ async fn the_timeout_of_a_fetch_limits_its_wait_for_a_turn() {
         let target = format!("/v1/topics/t/consumers/c/fetch{query}");
         let body = format!(r#"{{"member": "m", "wait": {wait}}}"#);
         let request = encode(&format!("POST {target} {body}"), "");
-        let (server, started) = (server(&node.frontend), Instant::now());
+        let (server, started) = (server(&node.accessor), Instant::now());
         exchange(&server, &request, None).await.unwrap();
         started.elapsed()
     };

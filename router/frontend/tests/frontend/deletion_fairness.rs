@@ -8,7 +8,7 @@ use caucus_api::limits::TXN_BYTES_MAX;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
 use caucus_cancellation::ResourceGauges;
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_ring::Revision;
 use caucus_router::IdempotencyKey;
 use tokio::task::JoinSet;
@@ -37,20 +37,20 @@ async fn delete_beside_load(name: Option<IdempotencyKey>) {
     let gauges = ResourceGauges::default();
     let _recording = gauges.install();
     let node = InProcessNode::start(&gauges).await;
-    let frontend = &node.frontend;
+    let accessor = &node.accessor;
     for number in 0..VALUES {
         let put = Put {
             value: vec![1_u8; VALUE_BYTES].into(),
             ..Put::default()
         };
         let txn = TxnBuilder::new().put(&large_key(number), put);
-        commit(frontend, txn, None).await;
+        commit(accessor, txn, None).await;
     }
-    let mut load = start_load(frontend);
+    let mut load = start_load(accessor);
     sleep(100 * TXN_TIME).await;
 
     let txn = TxnBuilder::new().remove_below(&Bytes::from("/k/"));
-    let (mut deletion, mut is_chunked) = (Box::pin(commit(frontend, txn, name)), false);
+    let (mut deletion, mut is_chunked) = (Box::pin(commit(accessor, txn, name)), false);
     let observed = poll_fn(|context| {
         let polled = deletion.as_mut().poll(context);
         let raised = gauges.raised();
@@ -67,7 +67,7 @@ async fn delete_beside_load(name: Option<IdempotencyKey>) {
     load.shutdown().await;
     for number in 0..VALUES {
         let deadline = Instant::now() + LIMIT;
-        let read = frontend.get(large_key(number), false, Revision(0), deadline);
+        let read = accessor.get(large_key(number), false, Revision(0), deadline);
         assert!(read.await.unwrap().record.is_none(), "key {number} remains");
     }
 }
@@ -78,8 +78,8 @@ fn large_key(number: usize) -> Bytes {
 }
 
 /// Starts clients that each write a key between the large values and a key of the other group.
-fn start_load(frontend: &Frontend) -> JoinSet<()> {
-    let map = frontend.map().unwrap();
+fn start_load(accessor: &Accessor) -> JoinSet<()> {
+    let map = accessor.map().unwrap();
     let (_, group) = map.locate(&large_key(0));
     let others = (1..1000).map(|directory| Bytes::from(format!("/k/{directory}/load")));
     let mut others = others.filter(|key| map.locate(key).1 != group);
@@ -88,21 +88,21 @@ fn start_load(frontend: &Frontend) -> JoinSet<()> {
         let between = Bytes::from(format!("/k/0/{number:03}-load"));
         let keys = [between, others.next().unwrap()];
         // One client waits for the locks while the other holds them.
-        load.spawn(write_forever(frontend.clone(), keys.clone()));
-        load.spawn(write_forever(frontend.clone(), keys));
+        load.spawn(write_forever(accessor.clone(), keys.clone()));
+        load.spawn(write_forever(accessor.clone(), keys));
     }
     load
 }
 
-async fn write_forever(frontend: Frontend, [one, other]: [Bytes; 2]) {
+async fn write_forever(accessor: Accessor, [one, other]: [Bytes; 2]) {
     loop {
         let txn = TxnBuilder::new().put(&one, Put::default());
-        commit(&frontend, txn.put(&other, Put::default()), None).await;
+        commit(&accessor, txn.put(&other, Put::default()), None).await;
         advance(TXN_TIME).await;
     }
 }
 
-async fn commit(frontend: &Frontend, txn: TxnBuilder, name: Option<IdempotencyKey>) {
-    let done = frontend.execute(txn, name, Instant::now() + LIMIT).await;
+async fn commit(accessor: &Accessor, txn: TxnBuilder, name: Option<IdempotencyKey>) {
+    let done = accessor.execute(txn, name, Instant::now() + LIMIT).await;
     assert_eq!(done.unwrap().problem, None);
 }

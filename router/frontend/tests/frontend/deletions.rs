@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::shard::compare::Target;
 use caucus_api::shard::{
-    Answer, Item, List, Listed, Problem, Record, Removed, Span, Txn, TxnDone, Write,
+    Item, List, Listed, OpResponse, Problem, Record, Removed, Span, Txn, TxnDone, Write,
 };
 use caucus_api::txn::TxnBuilder;
-use caucus_api::{Failure, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
+use caucus_api::{Failure, ProblemKind, ReplyBody, RequestBody, TxnOp, TxnOpResponse, WriteAction};
 use caucus_router::{Error, IdempotencyKey, Reason, Router};
 use futures::FutureExt as _;
 use prost::Message;
@@ -70,7 +70,7 @@ impl ChunkedDirectory {
                         return;
                     }
                     self.keys.retain(|key, _| keys.binary_search(key).is_err());
-                    done.answers.push(removed(keys.len()));
+                    done.responses.push(removed(keys.len()));
                 }
                 other => panic!("unexpected operation {other:?}"),
             }
@@ -83,7 +83,7 @@ impl ChunkedDirectory {
         };
         let known = self.fingerprints.get(&id.sequence);
         if known.is_some_and(|known| *known != write.fingerprint) {
-            return ReplyBody::Error(Failure::NameTaken.into());
+            return ReplyBody::Error(Failure::IdempotencyKeyReused.into());
         }
         let mut done = TxnDone {
             revision: START,
@@ -121,12 +121,12 @@ impl ChunkedDirectory {
     }
 }
 
-fn removed(count: usize) -> Answer {
-    let answer = Some(TxnOpAnswer::Removed(Removed {
+fn removed(count: usize) -> OpResponse {
+    let response = Some(TxnOpResponse::Removed(Removed {
         count: count as u64,
         ..Removed::default()
     }));
-    Answer { answer }
+    OpResponse { response }
 }
 
 fn filled() -> (Router, Arc<Mutex<ChunkedDirectory>>) {
@@ -155,11 +155,11 @@ fn filled() -> (Router, Arc<Mutex<ChunkedDirectory>>) {
 }
 
 /// With a `body`, the request has an idempotency key.
-async fn delete(router: &Router, body: Option<&str>) -> Result<Vec<Answer>, Error> {
+async fn delete(router: &Router, body: Option<&str>) -> Result<Vec<OpResponse>, Error> {
     let name = body.map(|body| IdempotencyKey::new(&[], b"once", &[body.as_bytes()]));
     let txn = TxnBuilder::new().remove_below(&key("")).build();
     let transacted = router.txn(txn, name, Instant::now() + LIMIT).await?;
-    Ok(transacted.done.answers)
+    Ok(transacted.done.responses)
 }
 
 #[tokio::test]
@@ -184,7 +184,7 @@ async fn a_repeated_large_deletion_spares_later_keys_and_reports_the_whole_count
         assert!(directory.lock().unwrap().keys.keys().eq([&key(2)]));
     }
     let other = delete(&router, Some("b")).await.unwrap_err();
-    assert_eq!(other.reason, Reason::NameTaken);
+    assert_eq!(other.reason, Reason::IdempotencyKeyReused);
 }
 
 #[tokio::test]

@@ -45,9 +45,9 @@ async fn each_path_allows_the_described_methods() {
     // A path below a key is also a key.
     for path in paths.keys().filter(|path| !path.contains("{key}/")) {
         let requested = filled(path);
-        let answer = client.send("PATCH", &requested, &[], "").await;
-        answer.is_problem(405, "method_not_allowed");
-        let allowed = answer
+        let response = client.send("PATCH", &requested, &[], "").await;
+        response.is_problem(405, "method_not_allowed");
+        let allowed = response
             .header("allow")
             .expect("the response has an Allow header")
             .split(", ");
@@ -91,9 +91,9 @@ async fn exactly_the_described_operations_have_handlers() {
                 false => "",
             };
             let target = format!("{requested}{query}");
-            let answer = client.send(&method.to_uppercase(), &target, &[], "").await;
-            let is_rejected = answer.status == 405
-                || answer.status == 404 && answer.json()["code"] == "not_found";
+            let response = client.send(&method.to_uppercase(), &target, &[], "").await;
+            let is_rejected = response.status == 405
+                || response.status == 404 && response.json()["code"] == "not_found";
             // A path below a key is also a key, and `/v1/kv?key64=` has the methods of a key.
             let is_key = path.contains("{key}/") || path == "/v1/kv";
             let is_wrong = match operations.get(method) {
@@ -101,7 +101,7 @@ async fn exactly_the_described_operations_have_handlers() {
                 None => !is_rejected && !is_described && !is_key,
             };
             if is_wrong {
-                mismatches.push(format!("{method} {path}: {}", answer.status));
+                mismatches.push(format!("{method} {path}: {}", response.status));
             }
         }
     }
@@ -128,8 +128,8 @@ async fn undescribed_paths_return_404() {
         for word in &segments {
             let longer = format!("{}/{word}", filled(path));
             if !paths.keys().any(|known| is_one(known, &longer)) {
-                let answer = client.send("GET", &longer, &[], "").await;
-                answer.is_problem(404, "not_found");
+                let response = client.send("GET", &longer, &[], "").await;
+                response.is_problem(404, "not_found");
             }
         }
     }

@@ -9,10 +9,10 @@ use caucus_api::backup::{Entry, Kind};
 use caucus_api::shard::{Item, Put, RequestId, Write};
 use caucus_api::txn::TxnBuilder;
 use caucus_api::{Failure, WriteAction};
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_frontend::http::HttpOptions;
 use caucus_node_client::AuthCache;
-use caucus_router::{Op, OpAnswer, Router, RouterOptions};
+use caucus_router::{BatchOpResponse, Op, Router, RouterOptions};
 use support::FrontendServer;
 use support::client::ReceivedResponse;
 use tokio::io::{AsyncReadExt, AsyncWriteExt as _};
@@ -54,10 +54,10 @@ async fn a_leadership_transfer_is_retried_with_a_newer_map() {
         Failure::Invalid("the second attempt".to_owned()),
     ];
     server.groups.fail(failures.map(Some));
-    let answer = client
+    let response = client
         .send("POST", "/v1/groups/1/transfer-leader", &[], "")
         .await;
-    let problem = answer.is_problem(503, "unavailable").to_string();
+    let problem = response.is_problem(503, "unavailable").to_string();
     assert!(problem.contains("the second attempt"), "{problem}");
 }
 
@@ -106,8 +106,8 @@ async fn final_failures_report_their_outcome() {
         (Failure::Deadline { unknown: false }, 504, "deadline"),
     ] {
         server.groups.fail([Some(failure.clone())]);
-        let answer = client.put("/v1/kv/k", "v").await;
-        let problem = answer.is_problem(status, code);
+        let response = client.put("/v1/kv/k", "v").await;
+        let problem = response.is_problem(status, code);
         assert_eq!(problem["outcome"], "not_applied", "{failure:?}");
         server.groups.fail([Some(failure)]);
         let problem = client.get("/v1/kv/k").await.is_problem(status, code);
@@ -155,11 +155,11 @@ async fn a_restore_reports_the_outcome_of_all_its_writes() {
 #[tokio::test]
 async fn a_failed_count_does_not_deny_the_change_of_a_quota() {
     let server = FrontendServer::open().await;
-    let frontend = Frontend::new(server.router.clone(), AuthCache::without_users(), None);
+    let accessor = Accessor::new(server.router.clone(), AuthCache::without_users(), None);
     server.groups.fail([Some(Failure::Invalid("x".to_owned()))]);
     let (accounts, quotas) = (Default::default(), [Default::default()]);
     let deadline = Instant::now() + Duration::from_secs(10);
-    let usage = frontend.quota_usage(&accounts, &quotas[..], deadline).await;
+    let usage = accessor.quota_usage(&accounts, &quotas[..], deadline).await;
     assert_eq!(usage.unwrap_err().outcome, caucus_router::Outcome::Read);
 }
 
@@ -212,9 +212,9 @@ async fn until_deadline(method: &str, failure: Option<Failure>) -> ReceivedRespo
         _ => ("/v1/kv/k?timeout=0.05", &[][..], "v"),
     };
     for _ in 0..100 {
-        let answer = client.send(method, path, headers, body).await;
+        let response = client.send(method, path, headers, body).await;
         if server.groups.pending_failures() < FAILURES {
-            return answer;
+            return response;
         }
     }
     panic!("no {method} request reached a group");
@@ -222,25 +222,25 @@ async fn until_deadline(method: &str, failure: Option<Failure>) -> ReceivedRespo
 
 #[tokio::test]
 async fn unanswered_requests_fail_at_the_deadline() {
-    let answer = until_deadline("PUT", None).await;
-    let problem = answer.is_problem(504, "deadline");
+    let response = until_deadline("PUT", None).await;
+    let problem = response.is_problem(504, "deadline");
     assert_eq!(problem["outcome"], "unknown");
     assert_eq!(problem["retryable"], true);
 
-    let answer = until_deadline("GET", None).await;
-    answer.is_problem(504, "deadline");
+    let response = until_deadline("GET", None).await;
+    response.is_problem(504, "deadline");
 
-    let answer = until_deadline("PUT", Some(Failure::Busy("a queue".to_owned()))).await;
-    assert_eq!(answer.is_problem(503, "busy")["outcome"], "not_applied");
-    assert_eq!(answer.header("retry-after"), Some("1"));
+    let response = until_deadline("PUT", Some(Failure::Busy("a queue".to_owned()))).await;
+    assert_eq!(response.is_problem(503, "busy")["outcome"], "not_applied");
+    assert_eq!(response.header("retry-after"), Some("1"));
 }
 
 #[tokio::test]
 async fn a_group_without_a_leader_is_unavailable() {
-    let answer = until_deadline("PUT", Some(Failure::NotLeader { leader: None })).await;
-    let problem = answer.is_problem(503, "unavailable");
+    let response = until_deadline("PUT", Some(Failure::NotLeader { leader: None })).await;
+    let problem = response.is_problem(503, "unavailable");
     assert_eq!(problem["outcome"], "not_applied");
-    assert_eq!(answer.header("retry-after"), Some("1"));
+    assert_eq!(response.header("retry-after"), Some("1"));
 }
 
 #[tokio::test]
@@ -309,8 +309,8 @@ async fn without_a_map_requests_wait_for_one() {
     let server =
         FrontendServer::without_map(RouterOptions::default(), HttpOptions::default()).await;
     let mut client = server.client().await;
-    let answer = client.put("/v1/kv/k?timeout=0.03", "v").await;
-    let problem = answer.is_problem(503, "unavailable");
+    let response = client.put("/v1/kv/k?timeout=0.03", "v").await;
+    let problem = response.is_problem(503, "unavailable");
     assert_eq!(problem["outcome"], "not_applied");
     client
         .get("/v1/kv?timeout=0.03")
@@ -414,10 +414,10 @@ async fn a_fresh_router_retries_an_expired_id_with_a_newer_one() {
     assert_fresh_id(&server.groups.ids());
 
     let (server, fresh) = stale().await;
-    let answers = fresh.batch(vec![Op::Write(put())], deadline).await;
+    let responses = fresh.batch(vec![Op::Write(put())], deadline).await;
     assert!(
-        matches!(answers[..], [Ok(OpAnswer::Written(_))]),
-        "{answers:?}"
+        matches!(responses[..], [Ok(BatchOpResponse::Written(_))]),
+        "{responses:?}"
     );
     assert_fresh_id(&server.groups.ids());
 }

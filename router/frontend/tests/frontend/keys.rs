@@ -241,11 +241,11 @@ async fn oversized_bodies_are_rejected_and_the_connection_stays_usable() {
         201
     );
     let over = vec![b'x'; VALUE_BYTES_MAX + 1];
-    let answer = client.send("PUT", "/v1/kv/k", &[], over).await;
-    answer.is_problem(413, "value_too_large");
+    let response = client.send("PUT", "/v1/kv/k", &[], over).await;
+    response.is_problem(413, "value_too_large");
     let far_over = vec![b'x'; REQUEST_BYTES_MAX + 1];
-    let answer = client.send("PUT", "/v1/kv/k", &[], far_over).await;
-    answer.is_problem(413, "body_too_large");
+    let response = client.send("PUT", "/v1/kv/k", &[], far_over).await;
+    response.is_problem(413, "body_too_large");
     let read = client.get("/v1/kv/k?raw").await;
     assert_eq!(read.body.len(), VALUE_BYTES_MAX);
 }
@@ -255,8 +255,8 @@ async fn http2_behaves_like_http1() {
     let server = FrontendServer::open().await;
     let mut client = server.http2_client().await;
     assert_eq!(client.put("/v1/kv//a/b/c", "v").await.status, 201);
-    let answer = client.send("PUT", "/v1/kv/%ff", &[], "unread").await;
-    answer.is_problem(400, "bad_utf8_key");
+    let response = client.send("PUT", "/v1/kv/%ff", &[], "unread").await;
+    response.is_problem(400, "bad_utf8_key");
     assert_eq!(client.get("/v1/kv//a/b/c").await.json()["value"], "v");
     drop(client);
     server.close().await;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use caucus_api::latches::{LatchStep, LatchTable, RENEWAL_INTERVAL};
 use caucus_api::shard::{Reply, Request, SessionProgress};
 use caucus_api::{Groups, ReplyBody, ReplyTo, RequestBody};
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_node_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
 use caucus_peer::{Hello, Peers, PeersOptions, TcpNet};
 use caucus_ring::{NodeId, Revision};
@@ -56,27 +56,27 @@ impl Groups for LatchingGroups {
 }
 
 impl LatchingGroups {
-    fn frontend(self: &Arc<Self>, session: u64) -> Frontend {
+    fn accessor(self: &Arc<Self>, session: u64) -> Accessor {
         let maps = Maps::default();
         maps.publish(map(1));
         self.frontend_with(session, maps)
     }
 
-    fn frontend_with(self: &Arc<Self>, session: u64, maps: Maps) -> Frontend {
+    fn frontend_with(self: &Arc<Self>, session: u64, maps: Maps) -> Accessor {
         let hello = Hello::new("test", 0);
         let peers = Peers::new(Arc::new(TcpNet::default()), hello, PeersOptions::default());
         let local = Some((NodeId(1), self.clone() as Arc<dyn Groups>));
         let links = NodeLinks::new(peers.clone(), LinksOptions::default(), session, local);
         let placement = PlacementClient::new(peers, Vec::new());
         let router = Router::new(RouterOptions::default(), links, placement, maps);
-        Frontend::new(router, AuthCache::without_users(), None)
+        Accessor::new(router, AuthCache::without_users(), None)
     }
 
     /// Updates the first keys. The read takes one step, and the write takes `steps`.
-    async fn update(&self, frontend: &Frontend, name: char, keys: usize, steps: u32) {
+    async fn update(&self, accessor: &Accessor, name: char, keys: usize, steps: u32) {
         let keys = (0..keys).map(|at| Bytes::from(format!("/@config/{at}/x")));
         let deadline = Instant::now() + Duration::from_secs(5);
-        let mut update = frontend.update_of_all(keys.collect(), Vec::new(), deadline);
+        let mut update = accessor.update_of_all(keys.collect(), Vec::new(), deadline);
         while update.next_attempt().await {
             let version = self.commits.lock().unwrap().len();
             sleep(STEP).await;
@@ -91,7 +91,7 @@ impl LatchingGroups {
     }
 
     /// Runs an update that outlasts the TTL of a latch beside a series of fast ones.
-    async fn race(&self, fast: &Frontend, slow: &Frontend) {
+    async fn race(&self, fast: &Accessor, slow: &Accessor) {
         let series = async {
             for _ in 0..20 {
                 self.update(fast, 'f', 1, 1).await;
@@ -109,28 +109,28 @@ impl LatchingGroups {
 #[tokio::test(start_paused = true)]
 async fn a_slow_update_is_not_overtaken_through_another_router() {
     let groups = Arc::new(LatchingGroups::default());
-    groups.race(&groups.frontend(1), &groups.frontend(2)).await;
+    groups.race(&groups.accessor(1), &groups.accessor(2)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_router_without_a_map_orders_its_updates_without_latch_calls() {
     let groups = Arc::new(LatchingGroups::default());
-    let frontend = groups.frontend_with(1, Maps::default());
-    groups.race(&frontend, &frontend).await;
+    let accessor = groups.frontend_with(1, Maps::default());
+    groups.race(&accessor, &accessor).await;
     assert_eq!(groups.calls.load(Ordering::Relaxed), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_update_after_cancelled_ones_takes_only_its_read_and_its_write() {
     let groups = Arc::new(LatchingGroups::default());
-    let frontend = groups.frontend(1);
+    let accessor = groups.accessor(1);
     for steps in 0..4 {
-        let update = || groups.update(&frontend, 'c', 12, 100);
+        let update = || groups.update(&accessor, 'c', 12, 100);
         let both = futures::future::join(update(), update());
         assert!(timeout(STEP * steps + STEP / 2, both).await.is_err());
         sleep(STEP).await;
         let started = Instant::now();
-        groups.update(&frontend, 'u', 12, 1).await;
+        groups.update(&accessor, 'u', 12, 1).await;
         assert!(started.elapsed() < STEP * 3);
     }
 }
@@ -138,8 +138,8 @@ async fn an_update_after_cancelled_ones_takes_only_its_read_and_its_write() {
 #[tokio::test(start_paused = true)]
 async fn an_update_that_is_refused_at_once_sends_no_latch_call() {
     let groups = Arc::new(LatchingGroups::default());
-    let frontend = groups.frontend(1);
-    drop(frontend.update_of(&Bytes::from("key"), Instant::now() + 10 * STEP));
+    let accessor = groups.accessor(1);
+    drop(accessor.update_of(&Bytes::from("key"), Instant::now() + 10 * STEP));
     sleep(STEP).await;
     assert_eq!(groups.calls.load(Ordering::Relaxed), 0);
 }
@@ -150,7 +150,7 @@ const ROLE: &str = r#"{"limits": {"requests_per_s": 1}, "permissions": [
 #[tokio::test(start_paused = true)]
 async fn a_latch_requires_permission_on_all_written_keys() {
     let node = InProcessNode::start(&Default::default()).await;
-    let (user, system) = (user_with_role(&node, ROLE).await, node.frontend.as_system());
+    let (user, system) = (user_with_role(&node, ROLE).await, node.accessor.as_system());
     let [own, other, scope] = ["/own", "/other", "/scope"].map(Bytes::from);
     for (written, is_latched) in [(vec![own.clone(), other], false), (vec![own], true)] {
         let deadline = Instant::now() + Duration::from_secs(10);
@@ -174,7 +174,7 @@ async fn only_the_reads_after_a_wait_are_exempt_from_the_rate_limit() {
         Bytes::from("/own"),
         Instant::now() + Duration::from_secs(60),
     );
-    let holder = node.frontend.as_system().update_of(&key, deadline);
+    let holder = node.accessor.as_system().update_of(&key, deadline);
     sleep(STEP).await;
     let mut update = user.update_of(&key, deadline);
     // The limit admits two requests in the first second.

@@ -88,8 +88,8 @@ async fn cursors_page_through_all_keys() {
         }
         assert_eq!(seen, keys, "limit {limit}");
     }
-    let answer = client.get("/v1/kv?cursor=xyz").await;
-    answer.is_problem(400, "invalid_cursor");
+    let response = client.get("/v1/kv?cursor=xyz").await;
+    response.is_problem(400, "invalid_cursor");
     client
         .get("/v1/kv?limit=0")
         .await
@@ -98,10 +98,10 @@ async fn cursors_page_through_all_keys() {
         .get("/v1/kv?raw")
         .await
         .is_problem(400, "unknown_query_parameter");
-    let answer = client.send("POST", "/v1/kv", &[], "x").await;
-    answer.is_problem(405, "method_not_allowed");
+    let response = client.send("POST", "/v1/kv", &[], "x").await;
+    response.is_problem(405, "method_not_allowed");
     // `PUT` and `DELETE` are allowed with `key64`.
-    assert_eq!(answer.header("allow"), Some("GET, PUT, DELETE"));
+    assert_eq!(response.header("allow"), Some("GET, PUT, DELETE"));
 }
 
 #[tokio::test]
@@ -293,6 +293,6 @@ async fn a_streamed_listing_has_all_keys_and_an_end_marker() {
     drop(server);
 }
 
-fn text_of(answer: &support::client::ReceivedResponse) -> String {
-    String::from_utf8(answer.body.to_vec()).unwrap()
+fn text_of(response: &support::client::ReceivedResponse) -> String {
+    String::from_utf8(response.body.to_vec()).unwrap()
 }

@@ -90,14 +90,14 @@ async fn unknown_routes_methods_and_values_are_rejected() {
     let server = FrontendServer::open().await;
     let mut client = server.client().await;
     for path in ["/", "/v1", "/v1/kvx", "/v2/kv/k", "/v1/batch/"] {
-        let answer = client.send("POST", path, &[], "a body").await;
-        answer.is_problem(404, "not_found");
+        let response = client.send("POST", path, &[], "a body").await;
+        response.is_problem(404, "not_found");
     }
-    let answer = client.send("POST", "/healthz", &[], "a body").await;
-    answer.is_problem(405, "method_not_allowed");
-    assert!(answer.header("allow").unwrap().contains("GET"));
-    let answer = client.get("/v1/kv/k?consistency=global&timeout=0.05").await;
-    answer.is_problem(503, "unavailable");
+    let response = client.send("POST", "/healthz", &[], "a body").await;
+    response.is_problem(405, "method_not_allowed");
+    assert!(response.header("allow").unwrap().contains("GET"));
+    let response = client.get("/v1/kv/k?consistency=global&timeout=0.05").await;
+    response.is_problem(503, "unavailable");
     client
         .get("/v1/kv/k?consistency=x")
         .await
@@ -121,10 +121,13 @@ async fn root_path_lists_described_routes() {
 async fn an_unanswered_operation_has_an_unknown_outcome() {
     let server = FrontendServer::open().await;
     let mut client = server.client().await;
-    let answer = client
+    let response = client
         .send("POST", "/v1/groups?timeout=0.05", &[], "")
         .await;
-    assert_eq!(answer.is_problem(503, "unavailable")["outcome"], "unknown");
+    assert_eq!(
+        response.is_problem(503, "unavailable")["outcome"],
+        "unknown"
+    );
 }
 
 #[tokio::test]
@@ -137,8 +140,8 @@ async fn no_response_to_head_has_a_body() {
             ("/v1/kv/missing", 404),
             ("/v1/txn", 405),
         ] {
-            let answer = client.send("HEAD", path, &[], "").await;
-            assert_eq!((answer.status.as_u16(), answer.body.len()), (status, 0));
+            let response = client.send("HEAD", path, &[], "").await;
+            assert_eq!((response.status.as_u16(), response.body.len()), (status, 0));
         }
     }
 }

@@ -13,7 +13,7 @@ const UNKNOWN: &str = r#""outcome":"unknown""#;
 
 /// Returns the response to a request. The handler runs only while the future is polled.
 fn send(node: &InProcessNode, line: &str) -> LocalBoxFuture<'static, String> {
-    let (server, request) = (server(&node.frontend), encode(line, ""));
+    let (server, request) = (server(&node.accessor), encode(line, ""));
     async move { exchange(&server, &request, None).await.unwrap() }.boxed_local()
 }
 

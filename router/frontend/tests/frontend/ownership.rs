@@ -23,7 +23,7 @@ async fn a_revocation_spares_a_lease_granted_after_its_check() {
     let mut client = peer(([127, 0, 0, 1], 0).into());
     client.certificate = Some("root".into());
     let root = node
-        .frontend
+        .accessor
         .admit(&Default::default(), &client)
         .await
         .unwrap();
@@ -46,7 +46,7 @@ async fn a_revocation_spares_a_lease_granted_after_its_check() {
 #[tokio::test(start_paused = true)]
 async fn a_retry_matches_a_stored_fingerprint_with_or_without_its_user() {
     let node = InProcessNode::start(&Default::default()).await;
-    let system = node.frontend.as_system();
+    let system = node.accessor.as_system();
     let write = Write {
         key: "/a".into(),
         action: Some(WriteAction::Put(Put::default())),
@@ -67,7 +67,11 @@ async fn a_retry_matches_a_stored_fingerprint_with_or_without_its_user() {
         assert_eq!(results[0], results[1]);
         if first_user.is_some() {
             let other = system.write(write.clone(), name(b"put", Some("bob")), deadline());
-            assert!(other.await.is_err_and(|it| it.reason == Reason::NameTaken));
+            assert!(
+                other
+                    .await
+                    .is_err_and(|it| it.reason == Reason::IdempotencyKeyReused)
+            );
         }
     }
 }

@@ -50,7 +50,7 @@ async fn cancel_parties() {
         for _ in 0..other_cleanups {
             drop(Completion::new(std::future::pending::<()>()));
         }
-        let party = barriers::enter(&node.frontend, "b", (2, 600), None, deadline(), deadline());
+        let party = barriers::enter(&node.accessor, "b", (2, 600), None, deadline(), deadline());
         assert!(timeout(STEP, party).await.is_err());
         sleep(STEP).await;
         let leases = node.serving().router.leases(deadline()).await.unwrap();
@@ -61,7 +61,7 @@ async fn cancel_parties() {
 #[tokio::test(start_paused = true)]
 async fn a_checked_instance_stays_healthy_during_a_checker_failover() {
     let node = InProcessNode::start(&Default::default()).await;
-    let system = node.frontend.as_system();
+    let system = node.accessor.as_system();
     // No checker runs, so nothing is probed.
     let instance = r#"{"address": "127.0.0.1", "port": 1, "ttl": 6, "critical_after": 1,
         "check": {"tcp": 1, "interval": 1}}"#;
@@ -89,7 +89,7 @@ async fn a_checked_instance_stays_healthy_during_a_checker_failover() {
 #[tokio::test(start_paused = true)]
 async fn a_configuration_watch_skips_a_change_of_metadata_alone() {
     let node = InProcessNode::start(&Default::default()).await;
-    let (system, path) = (node.frontend.as_system(), Path::parse("app/a").unwrap());
+    let (system, path) = (node.accessor.as_system(), Path::parse("app/a").unwrap());
     let mut revisions = Vec::new();
     for suffix in ["", "\0", ""] {
         let key = format!("/@config/app/v/a{suffix}");
@@ -107,7 +107,7 @@ async fn a_configuration_watch_skips_a_change_of_metadata_alone() {
 #[tokio::test(start_paused = true)]
 async fn expired_responses_are_removed_in_chunks_without_a_request() {
     let node = InProcessNode::start(&Default::default()).await;
-    let system = node.frontend.as_system();
+    let system = node.accessor.as_system();
     let hour = (system.options().unix_ms)() / 3_600_000 + 1;
     let key =
         |digit: u8, hour: u64, id: u32| Bytes::from(format!("/@request/{digit:x}/{hour:08x}/{id}"));
@@ -133,7 +133,7 @@ async fn expired_responses_are_removed_in_chunks_without_a_request() {
             .revision
             .0;
     }
-    tokio::spawn(responses::sweep_periodically(node.frontend.clone()));
+    tokio::spawn(responses::sweep_periodically(node.accessor.clone()));
     sleep(70 * STEP).await;
     let mut listing = Listing {
         start: "/@request/".into(),
@@ -166,7 +166,7 @@ async fn the_sweep_applies_the_age_limits_of_idle_topics_page_by_page() {
     const NEW: &[u8] = b"\x0a\x00\x10\xff\xff\xff\xff\xff\xff\x7f";
     const LIMITED: &[u8] = br#"{"age_seconds_max": 60}"#;
     let node = InProcessNode::start(&Default::default()).await;
-    let system = node.frontend.as_system();
+    let system = node.accessor.as_system();
     let put = |txn: TxnBuilder, key: String, value: &'static [u8]| {
         let put = Put {
             value: value.into(),
@@ -193,7 +193,7 @@ async fn the_sweep_applies_the_age_limits_of_idle_topics_page_by_page() {
         system.execute(txn, None, deadline()).await.unwrap();
     }
     // A sweep whose clock is ahead of the placement leader's never removes a message.
-    let sweep = || topics::sweep_periodically(node.frontend.clone());
+    let sweep = || topics::sweep_periodically(node.accessor.clone());
     tokio::spawn(CLOCK_SKEW_MS.scope(7_200_000, sweep()));
     sleep(200 * STEP).await;
     tokio::spawn(sweep());

@@ -38,7 +38,7 @@ impl Handler for Replicas {
         for request in requests.requests {
             let (link, frame) = (link.clone(), frame.clone());
             let call = request.call;
-            let answer = move |reply| {
+            let respond = move |reply| {
                 let replies = vec![reply];
                 let body = Replies { replies }.encode_to_vec().into();
                 let _ = link.send_now(frame.reply(body));
@@ -53,10 +53,10 @@ impl Handler for Replicas {
                     leader: Some(leader).filter(|leader| *leader != 0),
                 }
             } else {
-                self.groups.submit(request, Box::new(answer));
+                self.groups.submit(request, Box::new(respond));
                 continue;
             };
-            answer(Reply {
+            respond(Reply {
                 call,
                 revision: 0,
                 body: Some(ReplyBody::Error(failure.into())),
@@ -202,7 +202,7 @@ async fn a_batch_follows_leader_redirects() {
         })
         .collect();
     let deadline = Instant::now() + Duration::from_secs(10);
-    let answers = cluster.router.batch(ops, deadline).await;
-    assert!(answers.iter().all(Result::is_ok), "{answers:?}");
+    let responses = cluster.router.batch(ops, deadline).await;
+    assert!(responses.iter().all(Result::is_ok), "{responses:?}");
     assert_eq!(cluster.groups.ids().len(), 30, "each applied once");
 }

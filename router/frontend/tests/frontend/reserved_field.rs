@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use caucus_api::WriteAction;
 use caucus_api::shard::{Put, Write};
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_ring::Revision;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -30,12 +30,12 @@ async fn send(client: &mut Client, method: &str, path: &str, body: &str) -> Rece
 }
 
 /// Replaces the placeholder in all records, through the router, which does not interpret values.
-async fn replace_placeholders(frontend: &Frontend, client: &mut Client) {
+async fn replace_placeholders(accessor: &Accessor, client: &mut Client) {
     let deadline = Instant::now() + Duration::from_secs(60);
     let listing: Value = client.get("/v1/kv?prefix=/").await.json();
     for item in listing["items"].as_array().expect("the keys") {
         let key = Bytes::from(item["key"].as_str().expect("a key").to_owned());
-        let found = frontend.get(key.clone(), false, Revision(0), deadline);
+        let found = accessor.get(key.clone(), false, Revision(0), deadline);
         let record = found.await.unwrap().record.expect("the key exists");
         let mut value = record.value.to_vec();
         let mut windows = value.windows(PLACEHOLDER.len());
@@ -54,14 +54,14 @@ async fn replace_placeholders(frontend: &Frontend, client: &mut Client) {
             action: Some(WriteAction::Put(put)),
             ..Write::default()
         };
-        frontend.write(write, None, deadline).await.unwrap();
+        accessor.write(write, None, deadline).await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn stored_values_with_the_reserved_field_are_read_whole() {
     let node = InProcessNode::start(&Default::default()).await;
-    let (address, stop, _) = listen(&node.frontend, Default::default()).await;
+    let (address, stop, _) = listen(&node.accessor, Default::default()).await;
     let mut client = Client::connect(&address).await;
     let messages = format!(r#"{{"messages": [{{"value": {PLACEHOLDER}}}]}}"#);
     let candidacy = format!(r#"{{"ttl": 600, "value": {PLACEHOLDER}}}"#);
@@ -78,7 +78,7 @@ async fn stored_values_with_the_reserved_field_are_read_whole() {
     ] {
         send(&mut client, method, path, body).await;
     }
-    replace_placeholders(&node.frontend, &mut client).await;
+    replace_placeholders(&node.accessor, &mut client).await;
 
     let value = format!(r#""value64":"{}""#, STANDARD.encode(STORED));
     let metadata = format!(r#""metadata":{}"#, json!(STORED));

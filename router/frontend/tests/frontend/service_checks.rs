@@ -8,7 +8,7 @@ use bytes::Bytes;
 use caucus_api::placement::CheckImpairment;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_recipes::Freshness;
 use caucus_recipes::services::check::{self, CheckHost};
 use caucus_recipes::services::{self, Health, Instance, Status};
@@ -28,7 +28,7 @@ fn deadline() -> Instant {
 /// An instance's address selects the result of its probes: `silent` uses up the timeout, `slow` passes after 9 s, and
 /// `down` fails at once.
 struct ScriptedProbes {
-    system: Frontend,
+    system: Accessor,
     is_broken: AtomicBool,
     is_all_down: AtomicBool,
     impairment: Mutex<CheckImpairment>,
@@ -78,13 +78,13 @@ impl CheckHost for ScriptedProbes {
 impl ScriptedProbes {
     fn start(node: &InProcessNode) -> Arc<ScriptedProbes> {
         let probes = Arc::new(ScriptedProbes {
-            system: node.frontend.as_system(),
+            system: node.accessor.as_system(),
             is_broken: false.into(),
             is_all_down: false.into(),
             impairment: Mutex::default(),
         });
         tokio::spawn(check::run(
-            node.frontend.clone(),
+            node.accessor.clone(),
             probes.clone(),
             Default::default(),
         ));
@@ -227,7 +227,7 @@ async fn a_lasting_lack_of_slots_causes_no_writes() {
 async fn the_index_of_earlier_releases_is_removed() {
     let node = InProcessNode::start(&Default::default()).await;
     let (system, key) = (
-        node.frontend.as_system(),
+        node.accessor.as_system(),
         Bytes::from("/@checks/all/web\0a"),
     );
     let txn = TxnBuilder::new().put(&key, Put::default());
@@ -242,12 +242,12 @@ async fn the_index_of_earlier_releases_is_removed() {
 #[tokio::test(start_paused = true)]
 async fn the_instances_of_earlier_releases_are_checked_with_or_without_an_index_entry() {
     let node = InProcessNode::start(&Default::default()).await;
-    let system = node.frontend.as_system();
+    let system = node.accessor.as_system();
     let up = r#"{"address":"up","port":1,"ttl":6,"check":{"tcp":1,"interval":1,"timeout":1}}"#;
     let down = up.replace("up", "down");
     let health_key = "/@service/web/h/stopped";
     let drawn = system
-        .draw_for_key(&health_key.into(), None, deadline())
+        .draw_for_key(health_key.as_bytes(), None, deadline())
         .await;
     let alive = drawn.unwrap();
     let grant = TxnBuilder::new().grant(alive, 6);

@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::shard::{Answer, Item, List, Listed, Ranged, Record, Txn, TxnDone, Write};
+use caucus_api::shard::{Item, List, Listed, OpResponse, Ranged, Record, Txn, TxnDone, Write};
 use caucus_api::txn::{TxnBuilder, reads_only};
-use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, TxnOpAnswer, WriteAction};
-use caucus_frontend::Frontend;
+use caucus_api::{Failure, ReplyBody, RequestBody, TxnOp, TxnOpResponse, WriteAction};
+use caucus_frontend::Accessor;
 use caucus_node_client::AuthCache;
 use caucus_recipes::topics::{
     self, Policy, StartOffset, Subscription, TopicDelivery, TopicGeneration,
@@ -35,7 +35,7 @@ struct CountedTopic {
 }
 
 impl CountedTopic {
-    fn start(batch_messages: usize) -> (Frontend, Arc<Mutex<CountedTopic>>, Instant) {
+    fn start(batch_messages: usize) -> (Accessor, Arc<Mutex<CountedTopic>>, Instant) {
         let mut topic = CountedTopic::default();
         for offset in (0..2000).step_by(batch_messages) {
             topic.set(&batch_name(offset), &b"\x0a\x00".repeat(batch_messages));
@@ -54,8 +54,8 @@ impl CountedTopic {
             _ => None,
         };
         let router = router(Arc::new(CallbackGroups { respond, open }), || ());
-        let frontend = Frontend::new(router, AuthCache::without_users(), None);
-        (frontend, topic, Instant::now() + Duration::from_secs(20))
+        let accessor = Accessor::new(router, AuthCache::without_users(), None);
+        (accessor, topic, Instant::now() + Duration::from_secs(20))
     }
 
     fn set(&mut self, name: &str, value: &[u8]) {
@@ -136,8 +136,8 @@ impl CountedTopic {
                     .items
                     .extend(self.items.iter().find(|it| it.key == *key).cloned());
             }
-            let answer = Some(TxnOpAnswer::Ranged(ranged));
-            done.answers.push(Answer { answer });
+            let response = Some(TxnOpResponse::Ranged(ranged));
+            done.responses.push(OpResponse { response });
         }
         if !reads_only(&txn) {
             self.apply_trim(&txn);
@@ -156,11 +156,11 @@ fn batch_name(offset: usize) -> String {
 }
 
 /// Trims a topic to its stored policy, and returns the first retained offset.
-async fn trim(frontend: &Frontend, deadline: Instant) -> u64 {
+async fn trim(accessor: &Accessor, deadline: Instant) -> u64 {
     let policy = Policy::default();
-    let changed = topics::set_policy(frontend, "t", &policy, None, deadline);
+    let changed = topics::set_policy(accessor, "t", &policy, None, deadline);
     changed.await.unwrap();
-    topics::show(frontend, "t", deadline).await.unwrap().first
+    topics::show(accessor, "t", deadline).await.unwrap().first
 }
 
 #[tokio::test]
@@ -174,7 +174,7 @@ async fn trimming_reads_in_proportion_to_its_removals_for_every_limit() {
             format!(r#"{{"bytes_max": {}}}"#, 2 * kept),
             r#"{"age_seconds_max": 60}"#.to_owned(),
         ] {
-            let (frontend, topic, deadline) = CountedTopic::start(1);
+            let (accessor, topic, deadline) = CountedTopic::start(1);
             {
                 let mut topic = topic.lock().unwrap();
                 topic.set_first(100, 100);
@@ -185,7 +185,7 @@ async fn trimming_reads_in_proportion_to_its_removals_for_every_limit() {
                     b"\x0a\x00\x10\xff\xff\xff\xff\xff\xff\x7f",
                 );
             }
-            assert_eq!(trim(&frontend, deadline).await, first as u64, "{policy}");
+            assert_eq!(trim(&accessor, deadline).await, first as u64, "{policy}");
             let topic = topic.lock().unwrap();
             let counts = (topic.listed_values, topic.listing_starts.len());
             assert_eq!(counts, (listed, listings), "{policy}: {removed}");
@@ -197,27 +197,27 @@ async fn trimming_reads_in_proportion_to_its_removals_for_every_limit() {
 
 #[tokio::test]
 async fn trimming_keeps_the_newest_publication() {
-    let (frontend, topic, deadline) = CountedTopic::start(400);
+    let (accessor, topic, deadline) = CountedTopic::start(400);
     topic.lock().unwrap().set("p", br#"{"messages_max": 1}"#);
-    assert_eq!(trim(&frontend, deadline).await, 1600);
+    assert_eq!(trim(&accessor, deadline).await, 1600);
 }
 
 #[tokio::test]
 async fn trimming_removes_the_messages_below_a_stale_retention_state() {
-    let (frontend, topic, deadline) = CountedTopic::start(1);
+    let (accessor, topic, deadline) = CountedTopic::start(1);
     topic.lock().unwrap().set_first(100, 0);
     topic.lock().unwrap().set("p", br#"{"messages_max": 1800}"#);
-    assert_eq!(trim(&frontend, deadline).await, 200);
+    assert_eq!(trim(&accessor, deadline).await, 200);
     assert_eq!(topic.lock().unwrap().items[1].key, key(&batch_name(200)));
 }
 
 #[tokio::test]
 async fn a_read_searches_below_the_first_offset_only_if_that_is_inside_a_batch() {
     for (first, lowest_start) in [(1200, 1200), (1300, 350)] {
-        let (frontend, topic, deadline) = CountedTopic::start(400);
+        let (accessor, topic, deadline) = CountedTopic::start(400);
         topic.lock().unwrap().set_first(first, 1200);
         let (from, any) = (StartOffset::Offset(1350), TopicGeneration::ANY);
-        let page = topics::page(&frontend, "t", from, any, (1, 1 << 20), deadline);
+        let page = topics::page(&accessor, "t", from, any, (1, 1 << 20), deadline);
         assert_eq!(page.await.unwrap().messages[0].offset, 1350);
         let lowest = topic.lock().unwrap().listing_starts.iter().min().cloned();
         assert_eq!(lowest, Some(key(&batch_name(lowest_start))));
@@ -227,10 +227,10 @@ async fn a_read_searches_below_the_first_offset_only_if_that_is_inside_a_batch()
 #[tokio::test]
 async fn a_read_loads_only_the_publication_that_it_returns() {
     for (batch_messages, offset, keys) in [(1, 0, 1), (1, 1999, 1), (2, 1501, 6), (1000, 1999, 2)] {
-        let (frontend, topic, deadline) = CountedTopic::start(batch_messages);
+        let (accessor, topic, deadline) = CountedTopic::start(batch_messages);
         let from = StartOffset::Offset(offset);
         let page = topics::page(
-            &frontend,
+            &accessor,
             "t",
             from,
             TopicGeneration::ANY,
@@ -247,8 +247,8 @@ async fn a_read_loads_only_the_publication_that_it_returns() {
 
 #[tokio::test]
 async fn a_subscription_reads_a_backlog_once_and_in_bounded_steps() {
-    let (frontend, topic, deadline) = CountedTopic::start(400);
-    let opened = Subscription::open(&frontend, "t", StartOffset::First, deadline);
+    let (accessor, topic, deadline) = CountedTopic::start(400);
+    let opened = Subscription::open(&accessor, "t", StartOffset::First, deadline);
     let (mut subscription, mut delivered) = (opened.await.unwrap(), 0);
     while delivered < 2000 {
         let TopicDelivery::Messages(messages) = subscription.next().await.unwrap() else {
@@ -264,11 +264,11 @@ async fn a_subscription_reads_a_backlog_once_and_in_bounded_steps() {
 
 #[tokio::test]
 async fn a_policy_a_trim_and_a_new_consumer_compare_the_generation() {
-    let (frontend, topic, deadline) = CountedTopic::start(1);
-    topics::set_policy(&frontend, "t", &Policy::default(), None, deadline)
+    let (accessor, topic, deadline) = CountedTopic::start(1);
+    topics::set_policy(&accessor, "t", &Policy::default(), None, deadline)
         .await
         .unwrap();
-    topics::create_consumer(&frontend, "t", "c", StartOffset::Last, false, deadline)
+    topics::create_consumer(&accessor, "t", "c", StartOffset::Last, false, deadline)
         .await
         .unwrap();
     let guard = TxnBuilder::new()
@@ -288,9 +288,9 @@ async fn a_failed_read_does_not_deny_the_change_of_a_policy() {
                    content-type: application/json\r\ncontent-length: 2\r\n\r\n{}";
     let mut last_txn = 0;
     for expected in ["HTTP/1.1 200", r#""outcome":"unknown""#] {
-        let (frontend, topic, _) = CountedTopic::start(1);
+        let (accessor, topic, _) = CountedTopic::start(1);
         topic.lock().unwrap().failing_txn = last_txn;
-        let response = exchange(&server(&frontend), request, None).await.unwrap();
+        let response = exchange(&server(&accessor), request, None).await.unwrap();
         assert!(response.contains(expected), "{response}");
         last_txn = topic.lock().unwrap().txns;
     }

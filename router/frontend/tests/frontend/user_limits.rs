@@ -8,7 +8,7 @@ use caucus_access::Watches;
 use caucus_api::limits::TXN_BYTES_MAX;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_ring::Revision;
 use caucus_router::watch::{WatchSpec, WatchUpdate};
 use caucus_router::{Listing, Reason, with_deletion_share};
@@ -25,7 +25,7 @@ fn deadline() -> Instant {
     Instant::now() + Duration::from_secs(30)
 }
 
-async fn start(limits: &str) -> (InProcessNode, Frontend) {
+async fn start(limits: &str) -> (InProcessNode, Accessor) {
     let node = InProcessNode::start(&Default::default()).await;
     let permissions = r#"[{"prefix": "/", "access": "readwrite"}]"#;
     let role = format!(r#"{{"limits": {{{limits}}}, "permissions": {permissions}}}"#);
@@ -39,11 +39,11 @@ async fn put(node: &InProcessNode, key: &str, bytes: usize) {
         ..Put::default()
     };
     let txn = TxnBuilder::new().put(&key.to_owned().into(), put);
-    let system = node.frontend.as_system();
+    let system = node.accessor.as_system();
     system.execute(txn, None, deadline()).await.unwrap();
 }
 
-async fn can_read(user: &Frontend, key: &'static str) -> bool {
+async fn can_read(user: &Accessor, key: &'static str) -> bool {
     let read = user.get(key.into(), false, Revision(0), deadline());
     read.await.is_ok()
 }
@@ -138,7 +138,7 @@ async fn a_user_has_only_a_share_of_the_latches() {
     sleep(STEP).await;
     for (number, is_free) in [(2048, true), (0, false)] {
         let mut other = node
-            .frontend
+            .accessor
             .as_system()
             .update_of(&key(number), deadline());
         assert!(other.next_attempt().await);
@@ -154,7 +154,7 @@ async fn a_large_deletion_needs_a_permit_of_its_share() {
     }
     for permits in [0, 1] {
         let txn = TxnBuilder::new().remove_below(&"/k/".into());
-        let work = node.frontend.execute(txn, None, deadline());
+        let work = node.accessor.execute(txn, None, deadline());
         match with_deletion_share(Arc::new(Semaphore::new(permits)), work).await {
             Ok(_) => assert_eq!(permits, 1),
             Err(error) => assert!(permits == 0 && matches!(error.reason, Reason::Busy(_))),
@@ -162,7 +162,7 @@ async fn a_large_deletion_needs_a_permit_of_its_share() {
     }
 }
 
-async fn watch_history(user: &Frontend) -> Watches {
+async fn watch_history(user: &Accessor) -> Watches {
     let spec = WatchSpec {
         start: "/a".into(),
         from: Some(Revision(1)),

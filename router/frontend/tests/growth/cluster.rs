@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_engine::Engine as _;
 use caucus_engine::memory::MemoryEngine;
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_node::{NodeHooks, NodeParts, NodeSettings, RunningNode, Serving};
 use caucus_placement::Voter;
 use caucus_ring::ClusterMap;
@@ -252,9 +252,9 @@ async fn run_node(parts: NodeParts, servers: Arc<OnceLock<NodeServers>>) {
     let node = RunningNode::start(parts).await.unwrap();
     let (id, cluster_id) = node.register().await.unwrap();
     let serving = node.serve(id).unwrap();
-    let frontend = Frontend::new(serving.router.clone(), serving.auth_cache.clone(), None);
-    let http = assembly::server(&frontend);
-    let zookeeper = caucus_zookeeper_server::Server::new(frontend, assembly::zookeeper_options());
+    let accessor = Accessor::new(serving.router.clone(), serving.auth_cache.clone(), None);
+    let http = assembly::server(&accessor);
+    let zookeeper = caucus_zookeeper_server::Server::new(accessor, assembly::zookeeper_options());
     zookeeper.spawn_background_tasks(&Default::default(), &Default::default());
     servers.get_or_init(|| NodeServers {
         serving,

@@ -22,20 +22,20 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 pub use self::described::operations;
 use super::call::{HttpCall, require};
 use super::problem::{Code, Problem, invalid};
-use super::reply::{self, Answer, Reply};
+use super::reply::{self, FullResponse, Reply};
 use super::{body, condition};
 
 /// The lifetime of the session cookie, in seconds.
 const SESSION_S: u64 = 12 * 3600;
 
 async fn set_auth(call: HttpCall<'_>) -> Result<Reply<Auth>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
-    require(frontend, ClusterPrivilege::Admin, deadline).await?;
+    let (accessor, deadline) = (call.accessor, call.deadline);
+    require(accessor, ClusterPrivilege::Admin, deadline).await?;
     let Switch { enabled } = body::parse(&call.payload.read().await?)?;
     let switched = match enabled {
-        true => frontend.guard(deadline).await,
+        true => accessor.guard(deadline).await,
         false => {
-            frontend
+            accessor
                 .change_accounts(Change::DisableAuth(()), deadline)
                 .await
         }
@@ -58,15 +58,15 @@ async fn open_session(call: HttpCall<'_>) -> Result<Reply<AuthSession>, Problem>
     Ok(reply)
 }
 
-async fn close_session(_: HttpCall<'_>) -> Result<Answer, Problem> {
-    let mut answer = reply::empty(StatusCode::NO_CONTENT);
-    set_cookie(answer.headers_mut(), &cookie("", 0, false))?;
-    Ok(answer)
+async fn close_session(_: HttpCall<'_>) -> Result<FullResponse, Problem> {
+    let mut response = reply::empty(StatusCode::NO_CONTENT);
+    set_cookie(response.headers_mut(), &cookie("", 0, false))?;
+    Ok(response)
 }
 
 async fn list_users(call: HttpCall<'_>) -> Result<Reply<Users>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
-    let known = frontend.accounts(AccountSelector::All, deadline).await?;
+    let (accessor, deadline) = (call.accessor, call.deadline);
+    let known = accessor.accounts(AccountSelector::All, deadline).await?;
     let accounts = known.accounts();
     let users = accounts.users().into_iter();
     let users = users.filter_map(|name| Some(user(name, accounts.user(name)?)));
@@ -76,8 +76,8 @@ async fn list_users(call: HttpCall<'_>) -> Result<Reply<Users>, Problem> {
 }
 
 async fn list_roles(call: HttpCall<'_>) -> Result<Reply<Roles>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
-    let known = frontend.accounts(AccountSelector::All, deadline).await?;
+    let (accessor, deadline) = (call.accessor, call.deadline);
+    let known = accessor.accounts(AccountSelector::All, deadline).await?;
     let accounts = known.accounts();
     let roles = accounts.roles().into_iter();
     let roles = roles.filter_map(|name| Some(role(name, accounts.role(name)?)));
@@ -87,11 +87,11 @@ async fn list_roles(call: HttpCall<'_>) -> Result<Reply<Roles>, Problem> {
 }
 
 async fn state(call: HttpCall<'_>) -> Result<Reply<Auth>, Problem> {
-    let frontend = call.frontend;
-    let known = frontend.enforced_accounts(call.deadline).await?;
+    let accessor = call.accessor;
+    let known = accessor.enforced_accounts(call.deadline).await?;
     // A token keeps its signature after its user is deleted or changes the password.
-    let is_valid = matches!(frontend.judge(&AuthAction::SignedIn), Some(Ok(())));
-    let name = frontend.user_name().filter(|_| is_valid);
+    let is_valid = matches!(accessor.judge(&AuthAction::SignedIn), Some(Ok(())));
+    let name = accessor.user_name().filter(|_| is_valid);
     let effective = name.and_then(|name| known.permissions_of(name));
     let duty = highest_privilege(|duty| {
         effective
@@ -101,7 +101,7 @@ async fn state(call: HttpCall<'_>) -> Result<Reply<Auth>, Problem> {
     Ok(Reply::uncached(&Auth {
         duty: shown_duty(duty),
         enabled: known.accounts().is_on(),
-        read_only: frontend.check_primary().is_err(),
+        read_only: accessor.check_primary().is_err(),
         unlimited_watches: effective.map(|it| it.limits().watches == 0),
         user: name.map(str::to_owned),
         version: known.accounts().version(),
@@ -109,9 +109,9 @@ async fn state(call: HttpCall<'_>) -> Result<Reply<Auth>, Problem> {
 }
 
 async fn token(call: HttpCall<'_>) -> Result<(String, u64), Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
+    let (accessor, deadline) = (call.accessor, call.deadline);
     let SignIn { user, password } = body::parse(&call.payload.read().await?)?;
-    let token = frontend.sign_in(&user, &password, deadline).await?;
+    let token = accessor.sign_in(&user, &password, deadline).await?;
     token.ok_or_else(|| Problem::new(Code::NotGuarded, "authentication is not enabled"))
 }
 
@@ -128,16 +128,16 @@ fn set_cookie(headers: &mut HeaderMap, cookie: &str) -> Result<(), Problem> {
 
 async fn get_user(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::User>, Problem> {
     let known = call
-        .frontend
+        .accessor
         .accounts(AccountSelector::User(name), call.deadline)
         .await?;
     shown_user(&known, name)
 }
 
 async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::User>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
+    let (accessor, deadline) = (call.accessor, call.deadline);
     let wanted: UserSet = body::parse(&call.payload.read().await?)?;
-    let known = frontend.accounts(AccountSelector::All, deadline).await?;
+    let known = accessor.accounts(AccountSelector::All, deadline).await?;
     let sasl_digest = match (wanted.sasl, &wanted.password) {
         (Some(true), Some(password)) => sasl_digest(name, password),
         (Some(_), None) => return Err(invalid("`sasl` requires `password`")),
@@ -157,7 +157,7 @@ async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::User>, 
         return Err(Problem::new(Code::RoleNotFound, why));
     }
     let password = match wanted.password {
-        Some(password) => Some(frontend.hash(password, deadline).await?),
+        Some(password) => Some(accessor.hash(password, deadline).await?),
         None => None,
     };
     let changed = Change::SetUser(UserSpec {
@@ -170,7 +170,7 @@ async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::User>, 
     shown_user(&known, name)
 }
 
-async fn delete_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+async fn delete_user(call: HttpCall<'_>, name: &str) -> Result<FullResponse, Problem> {
     change(
         &call,
         Change::DeleteUser(name.to_owned()),
@@ -182,18 +182,18 @@ async fn delete_user(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> 
 
 async fn get_role(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::Role>, Problem> {
     let known = call
-        .frontend
+        .accessor
         .accounts(AccountSelector::Role(name), call.deadline)
         .await?;
     shown_role(&known, name)
 }
 
 async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::Role>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
+    let (accessor, deadline) = (call.accessor, call.deadline);
     let wanted: RoleSet = body::parse(&call.payload.read().await?)?;
     let mut options = ChangeOptions::default();
     if condition::of_write(&call.parts.headers)?.is_some() {
-        let known = frontend.accounts(AccountSelector::All, deadline).await?;
+        let known = accessor.accounts(AccountSelector::All, deadline).await?;
         let must_exist = check_condition(&call, role_of(known.accounts(), name).is_some())?;
         // The role `root` exists even without a record.
         options.must_exist = must_exist.filter(|_| name != ROOT);
@@ -238,7 +238,7 @@ async fn set_role(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::Role>, 
     shown_role(&known, name)
 }
 
-async fn delete_role(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+async fn delete_role(call: HttpCall<'_>, name: &str) -> Result<FullResponse, Problem> {
     change(
         &call,
         Change::DeleteRole(name.to_owned()),
@@ -261,7 +261,7 @@ async fn change(
     change: Change,
     options: ChangeOptions,
 ) -> Result<Arc<AuthSnapshot>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
+    let (accessor, deadline) = (call.accessor, call.deadline);
     let unmet = match (matches!(change, Change::SetUser(_)), options.must_exist) {
         (true, Some(true)) => Some(AccountRefusal::NoUser),
         (true, Some(false)) => Some(AccountRefusal::UserExists),
@@ -269,9 +269,9 @@ async fn change(
         (false, Some(false)) => Some(AccountRefusal::RoleExists),
         (_, None) => None,
     };
-    let changed = frontend.change_accounts_atomically(vec![change], options, deadline);
+    let changed = accessor.change_accounts_atomically(vec![change], options, deadline);
     match changed.await {
-        Ok(()) => Ok(frontend.newest_accounts(deadline).await?),
+        Ok(()) => Ok(accessor.newest_accounts(deadline).await?),
         Err(AccountChangeError::Refused(refusal)) if unmet == Some(refusal) => Err(
             condition::wrong_existence(options.must_exist == Some(false)),
         ),

@@ -93,11 +93,11 @@ async fn list(call: HttpCall<'_>) -> Result<Reply<ScheduledBackups>, Problem> {
 }
 
 async fn restore(call: HttpCall<'_>) -> Result<Reply<RestoredEntries>, Problem> {
-    let frontend = call.frontend;
+    let accessor = call.accessor;
     let (params, deadline) = call.query(&["full", "timeout", "zxids_up_to"])?;
     let zxids_up_to = match params.number("zxids_up_to", 0..=RESTORED_REVISION_MAX as usize)? {
         Some(up_to) => Some(
-            frontend
+            accessor
                 .grant_zxids(Revision(up_to as u64), deadline)
                 .await?,
         ),
@@ -105,8 +105,8 @@ async fn restore(call: HttpCall<'_>) -> Result<Reply<RestoredEntries>, Problem> 
     };
     let is_guarded = call.parts.headers.contains_key(GUARD_HEADER);
     let writer = match params.flag("full")? {
-        true => EntryWriter::full(frontend, deadline).await?,
-        false => EntryWriter::new(frontend, zxids_up_to),
+        true => EntryWriter::full(accessor, deadline).await?,
+        false => EntryWriter::new(accessor, zxids_up_to),
     };
     let entries = call.payload.read().await?;
     let applied = writer.write(entries, is_guarded, deadline).await?;
@@ -118,14 +118,14 @@ async fn restore(call: HttpCall<'_>) -> Result<Reply<RestoredEntries>, Problem> 
     Ok(Reply::ok(&RestoredEntries {
         entries: applied.len() as u64,
         applied: is_guarded.then(|| applied.iter().map(shown).collect()),
-        revision: frontend.highest().0,
+        revision: accessor.highest().0,
     }))
 }
 
 async fn prepare(call: HttpCall<'_>) -> Result<Reply<RestoreBegun>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
+    let (accessor, deadline) = (call.accessor, call.deadline);
     let begin: RestoreBegin = body::parse(&call.payload.read().await?)?;
-    let begun = frontend.begin_restore(&begin.prefix, begin.above, begin.dry_run, deadline);
+    let begun = accessor.begin_restore(&begin.prefix, begin.above, begin.dry_run, deadline);
     let revision = begun.await?.0;
     Ok(Reply::ok(&RestoreBegun { revision }))
 }

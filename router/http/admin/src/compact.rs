@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_http_types::kv::{CompactBody, Compaction};
 use caucus_ring::Revision;
 use caucus_router::{AgeLookup, Error, Reason};
@@ -29,15 +29,15 @@ pub fn operations() -> Vec<Operation> {
 
 /// Responds once every group has logged the compaction, so that reads below the revision fail from then on.
 async fn compact(call: HttpCall<'_>) -> Result<Reply<Compaction>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
+    let (accessor, deadline) = (call.accessor, call.deadline);
     let requested: CompactBody = body::parse(&call.payload.read().await?)?;
     match (requested.revision, requested.keep_seconds) {
         (Some(0), None) => Err(invalid("the revision must be at least 1")),
         (Some(revision), None) => {
-            frontend.compact(Revision(revision), deadline).await?;
+            accessor.compact(Revision(revision), deadline).await?;
             Ok(Reply::ok(&Compaction::up_to(revision)))
         }
-        (None, Some(seconds)) => by_age(frontend, seconds, deadline).await,
+        (None, Some(seconds)) => by_age(accessor, seconds, deadline).await,
         (Some(_), Some(_)) => Err(invalid(
             "`revision` and `keep_seconds` are mutually exclusive",
         )),
@@ -50,12 +50,12 @@ async fn compact(call: HttpCall<'_>) -> Result<Reply<Compaction>, Problem> {
 
 /// Having nothing to discard is a success, so that a scheduled job does not fail on an idle cluster.
 async fn by_age(
-    frontend: &Frontend,
+    accessor: &Accessor,
     seconds: u64,
     deadline: Instant,
 ) -> Result<Reply<Compaction>, Problem> {
     let keep = Duration::from_secs(seconds);
-    let (revision, age) = match frontend.revision_at_age(keep, deadline).await? {
+    let (revision, age) = match accessor.revision_at_age(keep, deadline).await? {
         AgeLookup::Found { revision, age } => (revision, age),
         AgeLookup::Unknown { oldest } => {
             let known = oldest.as_secs();
@@ -67,7 +67,7 @@ async fn by_age(
             return Err(Problem::new(Code::AgeUnknown, detail));
         }
     };
-    let (compacted, advanced) = match frontend.compact(revision, deadline).await {
+    let (compacted, advanced) = match accessor.compact(revision, deadline).await {
         Ok(()) => (revision.0, true),
         Err(Error {
             reason: Reason::Compacted { revision },

@@ -5,7 +5,7 @@ mod status;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_accounts::ClusterPrivilege;
 use caucus_follow::{
     FollowError, FollowStatus, Follower, FollowerSlot, KeyDifference, Phase, PromotionOptions,
@@ -65,53 +65,53 @@ pub fn operations() -> Vec<Operation> {
     operations.map(|it| it.fails(codes)).into()
 }
 
-fn follower(frontend: &Frontend) -> Result<&Follower, Problem> {
-    let follower = frontend.extension::<FollowerSlot>().0.get();
+fn follower(accessor: &Accessor) -> Result<&Follower, Problem> {
+    let follower = accessor.extension::<FollowerSlot>().0.get();
     follower.ok_or_else(|| Problem::new(Code::Unavailable, "the node is still starting"))
 }
 
 async fn show(call: HttpCall<'_>) -> Result<Reply<shown::FollowStatus>, Problem> {
-    require(call.frontend, ClusterPrivilege::Status, call.deadline).await?;
-    let status = follower(call.frontend)?.status().await.map_err(problem)?;
-    Ok(Reply::ok(&status::shown(call.frontend, &status)))
+    require(call.accessor, ClusterPrivilege::Status, call.deadline).await?;
+    let status = follower(call.accessor)?.status().await.map_err(problem)?;
+    Ok(Reply::ok(&status::shown(call.accessor, &status)))
 }
 
 async fn start(call: HttpCall<'_>) -> Result<Reply<shown::FollowStatus>, Problem> {
-    require(call.frontend, ClusterPrivilege::Admin, call.deadline).await?;
+    require(call.accessor, ClusterPrivilege::Admin, call.deadline).await?;
     let (options, discards) = source::parse(&call.payload.read().await?)?;
     let start = FollowChange::Start(options, discards);
     Ok(Reply::ok(
-        &change(call.frontend, start, call.deadline).await?,
+        &change(call.accessor, start, call.deadline).await?,
     ))
 }
 
 async fn promote(call: HttpCall<'_>) -> Result<Reply<shown::FollowStatus>, Problem> {
-    require(call.frontend, ClusterPrivilege::Admin, call.deadline).await?;
+    require(call.accessor, ClusterPrivilege::Admin, call.deadline).await?;
     let given: PromotionBody = body::parse_any(&call.payload.read().await?)?;
     let options = PromotionOptions {
         is_forced: given.force.unwrap_or(false),
         ignores_clients: given.ignore_clients.unwrap_or(false),
     };
-    let status = change(call.frontend, FollowChange::Promote(options), call.deadline).await?;
+    let status = change(call.accessor, FollowChange::Promote(options), call.deadline).await?;
     Ok(Reply::ok(&status))
 }
 
 async fn stop(call: HttpCall<'_>) -> Result<Reply<shown::FollowStatus>, Problem> {
-    let before = follower(call.frontend).ok().map(Follower::state);
-    let mut status = change(call.frontend, FollowChange::Stop, call.deadline).await?;
+    let before = follower(call.accessor).ok().map(Follower::state);
+    let mut status = change(call.accessor, FollowChange::Stop, call.deadline).await?;
     let warning = before.and_then(|state| state.stop_warning());
     status.warnings = Vec::from_iter(warning.map(Into::into));
     Ok(Reply::ok(&status))
 }
 
 async fn detach(call: HttpCall<'_>) -> Result<Reply<shown::FollowStatus>, Problem> {
-    let status = change(call.frontend, FollowChange::Detach, call.deadline).await?;
+    let status = change(call.accessor, FollowChange::Detach, call.deadline).await?;
     Ok(Reply::ok(&status))
 }
 
 async fn verify(call: HttpCall<'_>) -> Result<Reply<ComparedPart>, Problem> {
-    require(call.frontend, ClusterPrivilege::Admin, call.deadline).await?;
-    call.frontend.allow(status::READ_ALL, call.deadline).await?;
+    require(call.accessor, ClusterPrivilege::Admin, call.deadline).await?;
+    call.accessor.allow(status::READ_ALL, call.deadline).await?;
     let revision = call.params.revision()?.map(|revision| revision.0);
     let start = call.params.get("cursor").map(key::base64).transpose()?;
     if start.is_some() && revision.is_none() {
@@ -119,7 +119,7 @@ async fn verify(call: HttpCall<'_>) -> Result<Reply<ComparedPart>, Problem> {
             "`cursor` requires the `revision` of the first part",
         ));
     }
-    let part = follower(call.frontend)?.verify(revision, start.unwrap_or_default());
+    let part = follower(call.accessor)?.verify(revision, start.unwrap_or_default());
     let part = part.await.map_err(problem)?;
     let shown = |difference: &KeyDifference| FollowDifference {
         key: Key::of(&difference.key),
@@ -163,13 +163,13 @@ impl FollowChange {
         }
     }
 
-    async fn execute(self, frontend: &Frontend, deadline: Instant) -> Result<(), Problem> {
-        let follower = follower(frontend)?;
+    async fn execute(self, accessor: &Accessor, deadline: Instant) -> Result<(), Problem> {
+        let follower = follower(accessor)?;
         let done = match self {
             FollowChange::Start(options, discards) => {
                 let phase = follower.current_state().await.map_err(problem)?.phase();
                 if options.kind() == SourceKind::Caucus && phase == Phase::Primary {
-                    standby::copy_rules(frontend, &options, deadline).await?;
+                    standby::copy_rules(accessor, &options, deadline).await?;
                 }
                 follower.start(options, discards).await
             }
@@ -178,8 +178,8 @@ impl FollowChange {
             FollowChange::Detach => follower.detach().await,
         };
         done.map_err(|error| match error {
-            FollowError::Refused(why) => FollowError::Refused(status::visible(frontend, &why)),
-            FollowError::Aborted(why) => FollowError::Aborted(status::visible(frontend, &why)),
+            FollowError::Refused(why) => FollowError::Refused(status::visible(accessor, &why)),
+            FollowError::Aborted(why) => FollowError::Aborted(status::visible(accessor, &why)),
             without_names => without_names,
         })
         .map_err(write_problem)
@@ -188,16 +188,16 @@ impl FollowChange {
 
 /// Authorizes, audits and executes a change, and returns the new status without contacting the source.
 async fn change(
-    caller: &Frontend,
+    caller: &Accessor,
     request: FollowChange,
     deadline: Instant,
 ) -> Result<shown::FollowStatus, Problem> {
     // A client that disconnects must not interrupt a start between its two steps.
-    let frontend = caller.clone();
+    let accessor = caller.clone();
     let task = tokio::spawn(async move {
         let line = request.audit_fields();
-        let work = crate::contract::run_steps(Box::pin(request.execute(&frontend, deadline)));
-        frontend
+        let work = crate::contract::run_steps(Box::pin(request.execute(&accessor, deadline)));
+        accessor
             .run_promotion_step(line, work, outcome, deadline)
             .await
     });

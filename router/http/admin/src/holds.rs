@@ -51,7 +51,7 @@ pub fn operations() -> Vec<Operation> {
 }
 
 async fn list(call: HttpCall<'_>) -> Result<Reply<shown::HistoryHolds>, Problem> {
-    Ok(shown(&call.frontend.holds(call.deadline).await?))
+    Ok(shown(&call.accessor.holds(call.deadline).await?))
 }
 
 async fn enable(call: HttpCall<'_>) -> Result<Reply<shown::HistoryHolds>, Problem> {
@@ -69,7 +69,7 @@ async fn take(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::HistoryHold
     let revision = match requested.revision {
         Some(0) => return Err(invalid("the revision must be at least 1")),
         Some(revision) => revision,
-        None => call.frontend.granted(call.deadline).await?.0,
+        None => call.accessor.granted(call.deadline).await?.0,
     };
     let hold = NewHold {
         name: name.to_owned(),
@@ -90,7 +90,7 @@ async fn release(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::HistoryH
 }
 
 async fn change(call: HttpCall<'_>, command: HoldCommand) -> Result<HistoryHolds, Problem> {
-    Ok(call.frontend.change_holds(command, call.deadline).await?)
+    Ok(call.accessor.change_holds(command, call.deadline).await?)
 }
 
 fn shown(state: &HistoryHolds) -> Reply<shown::HistoryHolds> {

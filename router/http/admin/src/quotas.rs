@@ -61,7 +61,7 @@ async fn change(call: HttpCall<'_>, keys: u64, bytes: u64) -> Result<Reply<Quota
         keys,
         bytes,
     });
-    let changed = call.frontend.change_accounts(quota, call.deadline).await;
+    let changed = call.accessor.change_accounts(quota, call.deadline).await;
     changed.map_err(refused)?;
     show(call, Some(&prefix[..])).await
 }
@@ -72,16 +72,16 @@ async fn list(call: HttpCall<'_>) -> Result<Reply<Quotas>, Problem> {
 
 /// Among more than 100 quotas, the response to a change lists only the changed one.
 async fn show(call: HttpCall<'_>, changed: Option<&[u8]>) -> Result<Reply<Quotas>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
-    require(frontend, ClusterPrivilege::Status, deadline).await?;
-    let known = frontend.newest_accounts(deadline).await?;
-    let names = KeyNames::of(frontend);
+    let (accessor, deadline) = (call.accessor, call.deadline);
+    require(accessor, ClusterPrivilege::Status, deadline).await?;
+    let known = accessor.newest_accounts(deadline).await?;
+    let names = KeyNames::of(accessor);
     let accounts = known.accounts();
     let listed = match changed.filter(|_| accounts.quotas().len() > SHORT_QUOTA_LIST_MAX) {
         Some(prefix) => accounts.quota(prefix).map_or(&[][..], std::slice::from_ref),
         None => accounts.quotas(),
     };
-    let usage = frontend.quota_usage(accounts, listed, deadline).await?;
+    let usage = accessor.quota_usage(accounts, listed, deadline).await?;
     let quotas = listed.iter().zip(usage).map(|(quota, used)| shown::Quota {
         bytes: Some(quota.bytes).filter(|most| *most > 0),
         keys: Some(quota.keys).filter(|most| *most > 0),

@@ -4,7 +4,7 @@
 mod promotion;
 mod reads;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_accounts::ClusterPrivilege;
 use caucus_api::backup;
 use caucus_api::standby::MEDIA_TYPE;
@@ -18,7 +18,7 @@ use crate::call::{HttpCall, TIMEOUT, require};
 use crate::openapi::{self, Operation, number, text};
 use crate::operator::no_map;
 use crate::problem::{Code, Problem, invalid};
-use crate::reply::{self, Answer};
+use crate::reply::{self, FullResponse};
 
 /// Returns the operations of this module.
 pub fn operations() -> Vec<Operation> {
@@ -152,14 +152,14 @@ fn standby_id(call: &HttpCall<'_>) -> Result<u64, Problem> {
 }
 
 /// Authorizes a request, and returns this node's handle to follower mode.
-async fn admit(frontend: &Frontend, deadline: Instant) -> Result<&Follower, Problem> {
-    require(frontend, ClusterPrivilege::Admin, deadline).await?;
-    frontend.map().ok_or_else(no_map)?;
-    let follower = frontend.extension::<FollowerSlot>().0.get();
+async fn admit(accessor: &Accessor, deadline: Instant) -> Result<&Follower, Problem> {
+    require(accessor, ClusterPrivilege::Admin, deadline).await?;
+    accessor.map().ok_or_else(no_map)?;
+    let follower = accessor.extension::<FollowerSlot>().0.get();
     follower.ok_or_else(|| Problem::new(Code::Unavailable, "the node is still starting"))
 }
 
-fn encoded(message: &impl Message) -> Answer {
+fn encoded(message: &impl Message) -> FullResponse {
     let media_type = HeaderValue::from_static(MEDIA_TYPE);
     reply::typed(StatusCode::OK, media_type, message.encode_to_vec())
 }
@@ -174,7 +174,7 @@ fn problem(error: FollowError) -> Problem {
 
 /// Adds the routing rules of a Caucus source to an empty primary that is about to follow it.
 pub(crate) async fn copy_rules(
-    frontend: &Frontend,
+    accessor: &Accessor,
     options: &SourceOptions,
     deadline: Instant,
 ) -> Result<(), Problem> {
@@ -185,11 +185,11 @@ pub(crate) async fn copy_rules(
         | SourceError::TooFarBehind
         | SourceError::OversizedRevision(_) => invalid(error.to_string()),
     };
-    require(frontend, ClusterPrivilege::Admin, deadline).await?;
-    let own_id = frontend.map().ok_or_else(no_map)?.cluster_id().short();
+    require(accessor, ClusterPrivilege::Admin, deadline).await?;
+    let own_id = accessor.map().ok_or_else(no_map)?.cluster_id().short();
     let (source, asked) = (PrimarySource::new(options).map_err(failed)?, Instant::now());
     let rules = source.routing_rules(own_id).await.map_err(failed)?;
     // The source's requests have their own timeout.
-    let adopted = frontend.adopt_rules(rules, deadline + asked.elapsed());
+    let adopted = accessor.adopt_rules(rules, deadline + asked.elapsed());
     adopted.await.map_err(crate::accounts::refused)
 }

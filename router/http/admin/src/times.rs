@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::limits::TIME_MARKS_MAX;
 use caucus_api::placement::{TimeMark, TimesQuery};
 use caucus_http_types::kv as shown;
@@ -46,7 +46,7 @@ async fn list(call: HttpCall<'_>) -> Result<Reply<shown::TimeMarks>, Problem> {
             .unwrap_or(TIME_MARKS_MAX) as u32,
         ..TimesQuery::default()
     };
-    let times = call.frontend.list_time_marks(query, call.deadline).await?;
+    let times = call.accessor.list_time_marks(query, call.deadline).await?;
     let marks = times.marks.iter().map(|mark| shown::TimeMark {
         revision: mark.revision,
         since_s: mark.since_s,
@@ -61,7 +61,7 @@ pub struct KnownTimes(pub Vec<TimeMark>);
 
 impl KnownTimes {
     /// Looks up revisions. A failed lookup yields no times.
-    pub async fn of(frontend: &Frontend, revisions: Vec<u64>, deadline: Instant) -> KnownTimes {
+    pub async fn of(accessor: &Accessor, revisions: Vec<u64>, deadline: Instant) -> KnownTimes {
         if revisions.is_empty() {
             return KnownTimes(Vec::new());
         }
@@ -70,7 +70,7 @@ impl KnownTimes {
             ..TimesQuery::default()
         };
         let deadline = deadline.min(Instant::now() + OPTIONAL_WAIT_MAX);
-        let times = frontend.time_marks(query, deadline).await;
+        let times = accessor.time_marks(query, deadline).await;
         KnownTimes(times.unwrap_or_default().marks)
     }
 
@@ -91,7 +91,7 @@ impl KnownTimes {
 
 /// Converts an RFC 3339 time into a revision.
 pub(super) async fn moment(
-    frontend: &Frontend,
+    accessor: &Accessor,
     text: &str,
     deadline: Instant,
 ) -> Result<Moment, Problem> {
@@ -101,7 +101,7 @@ pub(super) async fn moment(
         second: Some(second),
         ..TimesQuery::default()
     };
-    let times = frontend.time_marks(query, deadline).await?;
+    let times = accessor.time_marks(query, deadline).await?;
     let moment = moment_in(&times, second);
     moment.map_err(|error| {
         invalid(match error {

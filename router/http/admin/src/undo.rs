@@ -34,7 +34,7 @@ pub fn operations() -> Vec<Operation> {
 }
 
 async fn undo(call: HttpCall<'_>) -> Result<Reply<UndoPage>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
+    let (accessor, deadline) = (call.accessor, call.deadline);
     let request: Undo = body::parse(&call.payload.read().await?)?;
     validate(&request)?;
     let prefix = Bytes::from(request.prefix.clone());
@@ -44,12 +44,12 @@ async fn undo(call: HttpCall<'_>) -> Result<Reply<UndoPage>, Problem> {
     } else {
         Access::ReadWrite
     };
-    frontend
+    accessor
         .allow(AuthAction::Range(access, &prefix, &end), deadline)
         .await?;
     let cursor = decode_cursor(request.cursor.as_deref(), &prefix)?;
     let moment = match &request.to_time {
-        Some(time) => Some(times::moment(frontend, time, deadline).await?),
+        Some(time) => Some(times::moment(accessor, time, deadline).await?),
         None => None,
     };
     let target = moment
@@ -66,7 +66,7 @@ async fn undo(call: HttpCall<'_>) -> Result<Reply<UndoPage>, Problem> {
         detaches_ended_leases: request.detach_ended_leases,
         is_dry_run: request.dry_run,
     };
-    let outcome = undo::page(frontend, request, deadline).await?;
+    let outcome = undo::page(accessor, request, deadline).await?;
     Ok(Reply::ok(&UndoPage {
         to_revision,
         to_time: moment.map(|moment| times::format(moment.second)),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{AuthAction, Frontend};
+use caucus_access::{Accessor, AuthAction};
 use caucus_accounts::ClusterPrivilege;
 use caucus_http_types::backup::ScheduledBackups;
 use caucus_router::IdempotencyKey;
@@ -44,7 +44,7 @@ pub type Backups =
 /// A request to a service of the native API.
 pub struct HttpCall<'a> {
     /// The frontend of the request's principal.
-    pub frontend: &'a Frontend,
+    pub accessor: &'a Accessor,
     /// The method, the URI and the headers.
     pub parts: &'a Parts,
     /// The unread body.
@@ -64,7 +64,7 @@ pub struct HttpCall<'a> {
 /// The data sources of the views. Only a handler that is registered with `Operation::shows` may read them.
 pub struct ViewSources {
     /// The frontend of the system principal.
-    pub system: Frontend,
+    pub system: Accessor,
     /// Renders the node's metrics.
     pub metrics_text: MetricsText,
     /// Lists the scheduled backups; `None` if the cluster makes none.
@@ -89,7 +89,7 @@ impl<'a> HttpCall<'a> {
 
     /// Returns the timeout in `params` or in the headers, or else the default.
     pub fn timeout(&self, params: &Params<'_>) -> Result<Duration, Problem> {
-        params.timeout(self.parts, self.frontend.options())
+        params.timeout(self.parts, self.accessor.options())
     }
 
     /// Checks the query, and returns its parameters with the deadline.
@@ -130,7 +130,7 @@ impl<'a> HttpCall<'a> {
             params,
             legacy: None,
         };
-        identity.key(self.frontend, self.parts)
+        identity.key(self.accessor, self.parts)
     }
 
     /// Returns the idempotency key of a write that has a [legacy fingerprint](WriteIdentity::legacy).
@@ -146,7 +146,7 @@ impl<'a> HttpCall<'a> {
             params,
             legacy: Some(legacy),
         };
-        identity.key(self.frontend, self.parts)
+        identity.key(self.accessor, self.parts)
     }
 
     fn path_scope(&self) -> [&'a [u8]; 2] {
@@ -164,12 +164,12 @@ impl<'a> HttpCall<'a> {
 
 /// Checks that the caller has a cluster privilege.
 pub async fn require(
-    frontend: &Frontend,
+    accessor: &Accessor,
     privilege: ClusterPrivilege,
     deadline: Instant,
 ) -> Result<(), Problem> {
     let action = AuthAction::ClusterPrivilege(privilege);
-    Ok(frontend.allow(action, deadline).await?)
+    Ok(accessor.allow(action, deadline).await?)
 }
 
 /// Checks that a number in a request is at least 1 and at most `most`.

@@ -85,7 +85,7 @@ pub fn unchanged(revision: Option<u64>) -> Condition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PreconditionResult {
     /// The preconditions hold.
-    Answer,
+    Response,
     /// `If-None-Match` matches, so the status is 304.
     NotModified,
     /// `If-Match` does not match, so the status is 412.
@@ -117,7 +117,7 @@ impl ReadConditions {
         if self.none_matches.as_ref().is_some_and(holds) {
             return PreconditionResult::NotModified;
         }
-        PreconditionResult::Answer
+        PreconditionResult::Response
     }
 }
 
@@ -270,13 +270,16 @@ mod tests {
         );
         assert_eq!(
             judge(IF_NONE_MATCH, "\"5\"", Some(6)),
-            PreconditionResult::Answer
+            PreconditionResult::Response
         );
-        assert_eq!(judge(IF_NONE_MATCH, "*", None), PreconditionResult::Answer);
+        assert_eq!(
+            judge(IF_NONE_MATCH, "*", None),
+            PreconditionResult::Response
+        );
         let compressed = "\"5-gzip\"";
         assert_eq!(
             judge(IF_NONE_MATCH, compressed, Some(5)),
-            PreconditionResult::Answer
+            PreconditionResult::Response
         );
         assert_eq!(
             judge(IF_MATCH, compressed, Some(5)),
@@ -289,7 +292,7 @@ mod tests {
         assert_eq!(judge(IF_MATCH, "*", None), PreconditionResult::Failed);
         assert_eq!(
             judge(IF_MATCH, "\"5\"", Some(5)),
-            PreconditionResult::Answer
+            PreconditionResult::Response
         );
     }
 }

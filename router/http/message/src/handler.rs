@@ -6,7 +6,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::call::HttpCall;
 use crate::problem::Problem;
-use crate::reply::{self, Answer, Body, Reply};
+use crate::reply::{self, Body, FullResponse, Reply};
 
 /// Returns the schema of a type, and adds the schemas that it refers to to the generator.
 pub type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
@@ -81,7 +81,7 @@ pub trait HandlerOutput: 'static {
     fn into_response(self) -> Response<Body>;
 }
 
-impl HandlerOutput for Answer {
+impl HandlerOutput for FullResponse {
     fn into_response(self) -> Response<Body> {
         reply::whole(self)
     }

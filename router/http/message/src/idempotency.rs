@@ -1,6 +1,6 @@
 //! The `Idempotency-Key` header, and the fingerprint of an atomic write.
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_router::IdempotencyKey;
 use http::request::Parts;
 
@@ -33,7 +33,7 @@ impl<'a> WriteIdentity<'a> {
     /// Returns the request's idempotency key, if it has the header.
     pub fn key(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         parts: &Parts,
     ) -> Result<Option<IdempotencyKey>, Problem> {
         let Some(name) = header(parts)? else {
@@ -45,10 +45,10 @@ impl<'a> WriteIdentity<'a> {
         });
         let content = self.content(&headers);
         Ok(Some(match self.legacy.map(<[_]>::concat) {
-            None => frontend.idempotency_key(self.scope, name, &content),
+            None => accessor.idempotency_key(self.scope, name, &content),
             Some(legacy) => {
                 let legacy = [&headers[..], &[&legacy[..]]].concat();
-                frontend.idempotency_key_with_legacy(self.scope, name, &content, &legacy)
+                accessor.idempotency_key_with_legacy(self.scope, name, &content, &legacy)
             }
         }))
     }

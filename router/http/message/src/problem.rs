@@ -9,7 +9,7 @@ use http::header::{ALLOW, CONNECTION, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 
 use super::json::{self, ObjectWriter};
-use super::reply::{self, Answer};
+use super::reply::{self, FullResponse};
 
 macro_rules! codes {
     ($($(#[$doc:meta])* $code:ident $name:literal $status:ident $retryable:literal $title:literal,)*) => {
@@ -299,7 +299,7 @@ impl Problem {
     }
 
     /// Returns the response, with the headers that the code requires.
-    pub fn into_response(self) -> Answer {
+    pub fn into_response(self) -> FullResponse {
         let mut body = Vec::with_capacity(256);
         self.write_json(&mut body);
         let media_type = HeaderValue::from_static("application/problem+json");
@@ -355,7 +355,7 @@ impl From<Error> for Problem {
             Reason::Compacted { .. } => Code::Compacted,
             Reason::LeaseNotFound => Code::LeaseNotFound,
             Reason::Conflict => Code::Conflict,
-            Reason::NameTaken => Code::IdempotencyKeyReused,
+            Reason::IdempotencyKeyReused => Code::IdempotencyKeyReused,
             Reason::Invalid(_) => Code::InvalidRequest,
             Reason::Busy(_) => Code::Busy,
             Reason::Unavailable(_) | Reason::AuditFailing => Code::Unavailable,

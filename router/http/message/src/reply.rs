@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::json::ObjectWriter;
 
 /// A buffered response, as handlers return it.
-pub type Answer = Response<Full<Bytes>>;
+pub type FullResponse = Response<Full<Bytes>>;
 
 /// A streaming response, as handlers return it.
 pub type Streamed = Response<axum::body::Body>;
@@ -23,7 +23,7 @@ pub type Streamed = Response<axum::body::Body>;
 pub type Body = Either<Full<Bytes>, axum::body::Body>;
 
 /// A buffered response whose JSON body is a `T`. A handler that returns it declares the schema of its operation.
-pub struct Reply<T>(Answer, PhantomData<fn() -> T>);
+pub struct Reply<T>(FullResponse, PhantomData<fn() -> T>);
 
 impl<T: Serialize> Reply<T> {
     /// Returns a 200 response.
@@ -60,8 +60,8 @@ impl<T> Reply<T> {
     }
 }
 
-impl<T> From<Reply<T>> for Answer {
-    fn from(reply: Reply<T>) -> Answer {
+impl<T> From<Reply<T>> for FullResponse {
+    fn from(reply: Reply<T>) -> FullResponse {
         reply.0
     }
 }
@@ -74,55 +74,59 @@ const NODE: HeaderName = HeaderName::from_static("caucus-node");
 
 /// Returns a response with already serialized JSON.
 #[inline]
-pub fn json(status: StatusCode, body: Vec<u8>) -> Answer {
+pub fn json(status: StatusCode, body: Vec<u8>) -> FullResponse {
     typed(status, HeaderValue::from_static("application/json"), body)
 }
 
 /// Returns a JSON object response, with `write` producing its fields.
-pub fn object(status: StatusCode, write: impl FnOnce(&mut ObjectWriter<'_>)) -> Answer {
+pub fn object(status: StatusCode, write: impl FnOnce(&mut ObjectWriter<'_>)) -> FullResponse {
     let mut body = Vec::new();
     super::json::object(&mut body, write);
     json(status, body)
 }
 
 /// Returns a JSON object response with a revision header.
-pub fn object_at(revision: Revision, write: impl FnOnce(&mut ObjectWriter<'_>)) -> Answer {
-    let mut answer = object(StatusCode::OK, write);
-    set_revision(answer.headers_mut(), revision);
-    answer
+pub fn object_at(revision: Revision, write: impl FnOnce(&mut ObjectWriter<'_>)) -> FullResponse {
+    let mut response = object(StatusCode::OK, write);
+    set_revision(response.headers_mut(), revision);
+    response
 }
 
 /// Returns 204 No Content with a revision header.
-pub fn done_at(revision: Revision) -> Answer {
-    let mut answer = empty(StatusCode::NO_CONTENT);
-    set_revision(answer.headers_mut(), revision);
-    answer
+pub fn done_at(revision: Revision) -> FullResponse {
+    let mut response = empty(StatusCode::NO_CONTENT);
+    set_revision(response.headers_mut(), revision);
+    response
 }
 
 /// Wraps a buffered response.
 #[inline]
-pub fn whole(answer: Answer) -> Response<Body> {
-    answer.map(Either::Left)
+pub fn whole(response: FullResponse) -> Response<Body> {
+    response.map(Either::Left)
 }
 
 /// Wraps a streaming response.
-pub fn streamed(answer: Streamed) -> Response<Body> {
-    answer.map(Either::Right)
+pub fn streamed(response: Streamed) -> Response<Body> {
+    response.map(Either::Right)
 }
 
 /// A response with a body of the given media type.
-pub fn typed(status: StatusCode, content_type: HeaderValue, body: impl Into<Bytes>) -> Answer {
-    let mut answer = Response::new(Full::new(body.into()));
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, content_type);
-    answer
+pub fn typed(
+    status: StatusCode,
+    content_type: HeaderValue,
+    body: impl Into<Bytes>,
+) -> FullResponse {
+    let mut response = Response::new(Full::new(body.into()));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    response
 }
 
 /// A response without a body.
-pub fn empty(status: StatusCode) -> Answer {
-    let mut answer = Response::new(Full::default());
-    *answer.status_mut() = status;
-    answer
+pub fn empty(status: StatusCode) -> FullResponse {
+    let mut response = Response::new(Full::default());
+    *response.status_mut() = status;
+    response
 }
 
 /// Sets the store revision at which the response is valid.

@@ -7,10 +7,10 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, StatusCode};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::reply::{self, Answer};
+use crate::reply::{self, FullResponse};
 
 /// Returns the content, or 304 if the client's ETag matches.
-pub fn tagged(headers: &HeaderMap, media_type: &'static str, bytes: &'static [u8]) -> Answer {
+pub fn tagged(headers: &HeaderMap, media_type: &'static str, bytes: &'static [u8]) -> FullResponse {
     let etag = format!("\"{:016x}\"", xxh3_64(bytes));
     let known = headers.get_all(IF_NONE_MATCH).iter();
     let mut known = known.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
@@ -18,15 +18,15 @@ pub fn tagged(headers: &HeaderMap, media_type: &'static str, bytes: &'static [u8
         let tag = tag.trim_ascii();
         tag == b"*" || tag.strip_prefix(b"W/").unwrap_or(tag) == etag.as_bytes()
     });
-    let mut answer = match is_known {
+    let mut response = match is_known {
         true => reply::empty(StatusCode::NOT_MODIFIED),
         false => reply::typed(StatusCode::OK, HeaderValue::from_static(media_type), bytes),
     };
     // Digits and quotes are always a valid header value.
     if let Ok(etag) = HeaderValue::try_from(etag) {
-        answer.headers_mut().insert(ETAG, etag);
+        response.headers_mut().insert(ETAG, etag);
     }
-    answer
+    response
 }
 
 /// Returns a file of a web page with the content security policy `policy`, or 304 if the client's ETag matches.
@@ -35,9 +35,9 @@ pub fn page_file(
     media_type: &'static str,
     bytes: &'static [u8],
     policy: &'static str,
-) -> Answer {
-    let mut answer = tagged(headers, media_type, bytes);
-    let headers = answer.headers_mut();
+) -> FullResponse {
+    let mut response = tagged(headers, media_type, bytes);
+    let headers = response.headers_mut();
     for (name, value) in [
         // File names stay the same across releases, so clients must always revalidate.
         (CACHE_CONTROL, "no-cache"),
@@ -47,5 +47,5 @@ pub fn page_file(
     ] {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    answer
+    response
 }

@@ -58,7 +58,7 @@ pub struct Operation {
     params: Vec<Value>,
     takes: BodySchema,
     example: Value,
-    answers: BTreeMap<String, Value>,
+    responses: BTreeMap<String, Value>,
     /// The status, media type and schema of each response with a body.
     bodies: Vec<(u16, &'static str, SchemaFn)>,
     codes: Vec<Code>,
@@ -123,7 +123,7 @@ impl Operation {
             params: Vec::new(),
             takes: BodySchema::Nothing,
             example: Value::Null,
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             bodies: Vec::new(),
             codes: OF_ALL.to_vec(),
             serving: HandlerSpec {
@@ -261,7 +261,7 @@ impl Operation {
         self.serving.contract.preconditions = PreconditionUse::Evaluated;
         if self.method == "get" {
             let unchanged = json!({ "description": "not modified: `If-None-Match` matches" });
-            self.answers.insert("304".to_owned(), unchanged);
+            self.responses.insert("304".to_owned(), unchanged);
         }
         self.header(
             "If-Match",
@@ -287,7 +287,7 @@ impl Operation {
     }
 
     /// Declares that the handler stores the idempotency key with its write.
-    pub fn named(self) -> Operation {
+    pub fn stores_idempotency_key(self) -> Operation {
         self.idempotency(IdempotencyUse::Atomic)
     }
 
@@ -402,7 +402,7 @@ impl Operation {
     /// Adds a 204 response without a body.
     pub fn done(mut self) -> Operation {
         let done = json!({ "description": "done" });
-        self.answers.insert("204".to_owned(), done);
+        self.responses.insert("204".to_owned(), done);
         self
     }
 
@@ -432,9 +432,9 @@ impl Operation {
             } else {
                 "temporarily unavailable"
             };
-            let answer = self.answers.entry(status.to_string());
-            let answer = answer.or_insert_with(|| json!({ "description": description }));
-            answer["content"][media_type]["schema"] =
+            let response = self.responses.entry(status.to_string());
+            let response = response.or_insert_with(|| json!({ "description": description }));
+            response["content"][media_type]["schema"] =
                 streams::body(media_type, generators.response(schema));
         }
         let generator = &mut generators.requests;
@@ -447,7 +447,7 @@ impl Operation {
             "tags": [tag],
             "summary": self.summary,
             "parameters": self.params,
-            "responses": responses(self.answers, self.codes),
+            "responses": responses(self.responses, self.codes),
         });
         if is_write {
             operation["x-preconditions"] = json!(self.serving.contract.preconditions);

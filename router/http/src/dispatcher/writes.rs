@@ -26,10 +26,10 @@ impl Dispatcher {
         parts: &Parts,
         payload: &mut Payload,
     ) -> Handled {
-        let frontend = self.frontend(context);
+        let accessor = self.accessor(context);
         if context.route.service == Service::Operator {
-            let deadline = Instant::now() + frontend.options().timeout;
-            require(frontend, ClusterPrivilege::Rebalance, deadline).await?;
+            let deadline = Instant::now() + accessor.options().timeout;
+            require(accessor, ClusterPrivilege::Rebalance, deadline).await?;
         }
         let Some(contract) = self.routes.contract(context.route, parts) else {
             return self.handle(context, parts, payload).await;
@@ -46,14 +46,14 @@ impl Dispatcher {
                     .await
             }
         };
-        let mut answer = handled.map_err(|problem| {
+        let mut response = handled.map_err(|problem| {
             match matches!(context.route.service, Service::Operator | Service::Plain) {
                 true => contract.with_outcome(problem),
                 false => problem,
             }
         })?;
-        ignored.report(answer.headers_mut());
-        Ok(answer)
+        ignored.report(response.headers_mut());
+        Ok(response)
     }
 
     /// Runs a recorded write in its own task, because a disconnect drops the future of the request.
@@ -69,7 +69,7 @@ impl Dispatcher {
         let (mut parts, disconnect) = (parts.clone(), ClientDisconnect::default());
         parts.extensions.insert(disconnect.clone());
         let _connected = disconnect.0.clone().drop_guard();
-        let (this, frontend) = (Arc::clone(self), self.frontend(context).clone());
+        let (this, accessor) = (Arc::clone(self), self.accessor(context).clone());
         let (route, started, trace) = (context.route, context.started, Trace::current());
         let query = context.query.clone();
         let task = tokio::spawn(async move {
@@ -77,7 +77,7 @@ impl Dispatcher {
                 route,
                 query: &query,
                 started,
-                client_frontend: Some(&frontend),
+                client_frontend: Some(&accessor),
                 trace: trace.as_deref(),
             };
             let mut ignored = Vec::new();
@@ -111,9 +111,9 @@ impl Dispatcher {
         key_use: IdempotencyUse,
         ignored: &mut Vec<String>,
     ) -> Handled {
-        let (frontend, route, query) = (self.frontend(context), context.route, context.query);
+        let (accessor, route, query) = (self.accessor(context), context.route, context.query);
         let recorder =
-            ResponseRecorder::begin(key_use, route, frontend, parts, query, payload).await?;
+            ResponseRecorder::begin(key_use, route, accessor, parts, query, payload).await?;
         if let Some(replayed) = recorder.replay() {
             return Ok(replayed);
         }

@@ -7,13 +7,13 @@ use std::sync::OnceLock;
 pub(crate) use caucus_http_openapi::*;
 use serde_json::{Map, Value};
 
-use super::reply::Answer;
+use super::reply::FullResponse;
 use crate::call::HttpCall;
 use crate::problem::{self, Problem};
 use crate::services::operations;
 use crate::static_file::tagged;
 
-async fn document(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn document(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     static DOCUMENT: OnceLock<String> = OnceLock::new();
     let json = DOCUMENT.get_or_init(|| describe().to_string()).as_bytes();
     Ok(tagged(&call.parts.headers, "application/json", json))

@@ -2,7 +2,7 @@
 
 use crate::call::HttpCall;
 use crate::problem::{Code, Problem};
-use crate::reply::Answer;
+use crate::reply::FullResponse;
 use crate::static_file::page_file;
 
 const PAGE: &str = include_str!("page/docs.html");
@@ -15,12 +15,12 @@ const FILES: [(&str, &str, &str); 2] = [
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-pub(crate) async fn page(call: HttpCall<'_>) -> Result<Answer, Problem> {
+pub(crate) async fn page(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     let (headers, html) = (&call.parts.headers, "text/html; charset=utf-8");
     Ok(page_file(headers, html, PAGE.as_bytes(), POLICY))
 }
 
-pub(crate) async fn file(call: HttpCall<'_>, name: &str) -> Result<Answer, Problem> {
+pub(crate) async fn file(call: HttpCall<'_>, name: &str) -> Result<FullResponse, Problem> {
     let Some((_, media_type, text)) = FILES.iter().find(|(known, ..)| *known == name) else {
         return Err(Problem::new(Code::NotFound, "documentation file not found"));
     };

@@ -50,8 +50,8 @@ fn operations_are_unique_and_parameters_are_described() {
         for param in written["parameters"].as_array().expect("a list") {
             assert_ne!(param["description"], "", "{place:?}: {param}");
         }
-        let answers = written["responses"].as_object().expect("an object");
-        assert!(answers.keys().any(|status| status < &"300".to_owned()));
+        let responses = written["responses"].as_object().expect("an object");
+        assert!(responses.keys().any(|status| status < &"300".to_owned()));
     }
 }
 

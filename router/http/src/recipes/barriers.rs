@@ -12,7 +12,7 @@ use crate::lease::ttl;
 use crate::openapi::{self, Operation};
 use crate::problem::{Code, Problem};
 use crate::recipes::locks::holder;
-use crate::reply::{self, Answer, Reply};
+use crate::reply::{self, FullResponse, Reply};
 
 /// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 30;
@@ -30,11 +30,11 @@ pub(crate) fn operations() -> Vec<Operation> {
             .handler(self::status),
         openapi::put("close_barrier", BARRIER, "Closes a barrier")
             .handler(close)
-            .named()
+            .stores_idempotency_key()
             .done(),
         openapi::delete("open_barrier", BARRIER, "Opens a barrier")
             .handler(open)
-            .named()
+            .stores_idempotency_key()
             .done(),
         openapi::post("await_barrier", wait, "Waits until a barrier is open")
             .read_only()
@@ -51,7 +51,7 @@ pub(crate) fn operations() -> Vec<Operation> {
         .long()
         .takes::<BarrierEnter>()
         .example(serde_json::json!({ "parties": 1, "ttl": 60 }))
-        .named()
+        .stores_idempotency_key()
         .fails(late)
         .fails(&[Code::Begun, Code::SessionExpired]),
         openapi::post(
@@ -75,7 +75,7 @@ fn until(wait_s: Option<f64>) -> Result<Instant, Problem> {
 }
 
 async fn status(call: HttpCall<'_>, barrier: &str) -> Result<Reply<Barrier>, Problem> {
-    let (status, revision) = barriers::show(call.frontend, barrier, call.deadline).await?;
+    let (status, revision) = barriers::show(call.accessor, barrier, call.deadline).await?;
     let status = Barrier {
         closed: status.closed,
         ready: status.ready,
@@ -84,22 +84,22 @@ async fn status(call: HttpCall<'_>, barrier: &str) -> Result<Reply<Barrier>, Pro
     Ok(Reply::at(revision, &status))
 }
 
-async fn close(call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+async fn close(call: HttpCall<'_>, barrier: &str) -> Result<FullResponse, Problem> {
     let name = call.idempotency_key(b"")?;
-    let revision = barriers::close(call.frontend, barrier, name, call.deadline).await?;
+    let revision = barriers::close(call.accessor, barrier, name, call.deadline).await?;
     Ok(reply::done_at(revision))
 }
 
-async fn open(call: HttpCall<'_>, barrier: &str) -> Result<Answer, Problem> {
+async fn open(call: HttpCall<'_>, barrier: &str) -> Result<FullResponse, Problem> {
     let name = call.idempotency_key(b"")?;
-    let revision = barriers::open(call.frontend, barrier, name, call.deadline).await?;
+    let revision = barriers::open(call.accessor, barrier, name, call.deadline).await?;
     Ok(reply::done_at(revision))
 }
 
 async fn pass(mut call: HttpCall<'_>, barrier: &str) -> Result<Reply<BarrierOpen>, Problem> {
     let (requested, _) = call.json::<BarrierWait>().await?;
     let until = until(requested.wait)?;
-    let revision = barriers::wait(call.frontend, barrier, until, call.deadline).await?;
+    let revision = barriers::wait(call.accessor, barrier, until, call.deadline).await?;
     Ok(Reply::at(revision, &BarrierOpen { open: true }))
 }
 
@@ -113,7 +113,7 @@ async fn enter(mut call: HttpCall<'_>, barrier: &str) -> Result<Reply<BarrierEnt
     );
     let until = until(requested.wait)?;
     let entered =
-        barriers::enter(call.frontend, barrier, party, name, until, call.deadline).await?;
+        barriers::enter(call.accessor, barrier, party, name, until, call.deadline).await?;
     let shown = BarrierEntered {
         holder: holder(&entered.key, entered.token, entered.lease),
         ttl: party.1,
@@ -126,6 +126,6 @@ async fn leave(mut call: HttpCall<'_>, barrier: &str) -> Result<Reply<BarrierLef
     let until = until(requested.wait)?;
     let key = Bytes::from(requested.key);
     let party = (&key, requested.token);
-    let revision = barriers::leave(call.frontend, barrier, party, until, call.deadline).await?;
+    let revision = barriers::leave(call.accessor, barrier, party, until, call.deadline).await?;
     Ok(Reply::at(revision, &BarrierLeft { left: true }))
 }

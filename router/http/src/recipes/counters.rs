@@ -7,7 +7,7 @@ use crate::call::{HttpCall, TIMEOUT, check_count};
 use crate::condition;
 use crate::openapi::{self, Operation};
 use crate::problem::{Code, Problem};
-use crate::reply::{self, Answer, Reply};
+use crate::reply::{self, FullResponse, Reply};
 
 /// The maximum number of sequence numbers per request.
 const BLOCK_MAX: i64 = 1 << 32;
@@ -26,11 +26,11 @@ pub(crate) fn operations() -> Vec<Operation> {
             .conditional()
             .handler(set)
             .takes::<CounterSet>()
-            .named(),
+            .stores_idempotency_key(),
         openapi::delete("delete_counter", COUNTER, "Removes a counter")
             .conditional()
             .handler(remove)
-            .named()
+            .stores_idempotency_key()
             .done(),
         openapi::post(
             "add_to_counter",
@@ -40,7 +40,7 @@ pub(crate) fn operations() -> Vec<Operation> {
         .conditional()
         .handler(self::add)
         .takes::<CounterAdd>()
-        .named(),
+        .stores_idempotency_key(),
         openapi::post(
             "next_of_counter",
             next,
@@ -49,7 +49,7 @@ pub(crate) fn operations() -> Vec<Operation> {
         .conditional()
         .handler(self::next)
         .takes::<CounterNext>()
-        .named(),
+        .stores_idempotency_key(),
     ];
     let operations = operations.into_iter();
     let impossible = &[Code::Impossible];
@@ -59,7 +59,7 @@ pub(crate) fn operations() -> Vec<Operation> {
 }
 
 async fn read(call: HttpCall<'_>, counter: &str) -> Result<Reply<Counter>, Problem> {
-    let count = counters::read(call.frontend, counter, call.deadline).await?;
+    let count = counters::read(call.accessor, counter, call.deadline).await?;
     Ok(shown(&count))
 }
 
@@ -68,7 +68,7 @@ async fn set(mut call: HttpCall<'_>, counter: &str) -> Result<Reply<Counter>, Pr
     let condition = condition::of_write(&call.parts.headers)?;
     let name = call.idempotency_key(&body)?;
     let count = counters::set(
-        call.frontend,
+        call.accessor,
         counter,
         value,
         condition,
@@ -79,10 +79,10 @@ async fn set(mut call: HttpCall<'_>, counter: &str) -> Result<Reply<Counter>, Pr
     Ok(shown(&count))
 }
 
-async fn remove(call: HttpCall<'_>, counter: &str) -> Result<Answer, Problem> {
+async fn remove(call: HttpCall<'_>, counter: &str) -> Result<FullResponse, Problem> {
     let condition = condition::of_write(&call.parts.headers)?;
     let name = call.idempotency_key(b"")?;
-    let revision = counters::remove(call.frontend, counter, condition, name, call.deadline).await?;
+    let revision = counters::remove(call.accessor, counter, condition, name, call.deadline).await?;
     Ok(reply::done_at(revision))
 }
 
@@ -91,7 +91,7 @@ async fn add(mut call: HttpCall<'_>, counter: &str) -> Result<Reply<Counter>, Pr
     let condition = condition::of_write(&call.parts.headers)?;
     let name = call.idempotency_key(&body)?;
     let by = requested.by.unwrap_or(1);
-    let count = counters::add(call.frontend, counter, by, condition, name, call.deadline).await?;
+    let count = counters::add(call.accessor, counter, by, condition, name, call.deadline).await?;
     Ok(shown(&count))
 }
 
@@ -102,7 +102,7 @@ async fn next(mut call: HttpCall<'_>, counter: &str) -> Result<Reply<CounterBloc
     let condition = condition::of_write(&call.parts.headers)?;
     let name = call.idempotency_key(&body)?;
     let count = counters::allocate(
-        call.frontend,
+        call.accessor,
         counter,
         taken,
         condition,

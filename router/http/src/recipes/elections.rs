@@ -51,19 +51,19 @@ pub(crate) fn operations() -> Vec<Operation> {
         .handler(self::campaign)
         .long()
         .takes::<Campaign<'_>>()
-        .named()
+        .stores_idempotency_key()
         .fails(&[Code::LeaseNotFound, Code::NotAcquired, Code::SessionExpired]),
         openapi::post("proclaim", proclaim, "Updates the leader's value")
             .preconditions(openapi::PreconditionUse::Existing)
             .handler(self::proclaim)
             .takes::<Candidacy<'_>>()
-            .named()
+            .stores_idempotency_key()
             .fails(&[Code::NotLeading]),
         openapi::post("resign", resign, "Gives up leadership or a candidacy")
             .preconditions(openapi::PreconditionUse::Existing)
             .handler(self::resign)
             .takes::<Candidacy<'_>>()
-            .named()
+            .stores_idempotency_key()
             .fails(&[Code::NotLeading]),
     ];
     let names = listing::operation::<ElectionNames>("list_elections", "/v1/elections", "election");
@@ -85,7 +85,7 @@ async fn campaign(call: HttpCall<'_>, election: &str) -> Result<Reply<Elected>, 
     };
     let name = call.idempotency_key(&body)?;
     let elected =
-        elections::campaign(call.frontend, election, &candidacy, name, call.deadline).await?;
+        elections::campaign(call.accessor, election, &candidacy, name, call.deadline).await?;
     let holder = holder(&elected.key, elected.token, elected.lease);
     let ttl = lease.is_none().then_some(candidacy.ttl_s);
     Ok(Reply::at(elected.revision, &Elected { holder, ttl }))
@@ -112,7 +112,7 @@ async fn proclaim(call: HttpCall<'_>, election: &str) -> Result<Reply<Proclaimed
     let key = Bytes::from(requested.key);
     let candidate = (&key, requested.token);
     let proclaimed =
-        elections::proclaim(call.frontend, election, candidate, put, name, call.deadline);
+        elections::proclaim(call.accessor, election, candidate, put, name, call.deadline);
     Ok(Reply::at(
         proclaimed.await?,
         &Proclaimed { proclaimed: true },
@@ -125,19 +125,19 @@ async fn resign(call: HttpCall<'_>, election: &str) -> Result<Reply<Resigned>, P
     let name = call.idempotency_key(&body)?;
     let key = Bytes::from(requested.key);
     let candidate = (&key, requested.token);
-    let resigned = elections::resign(call.frontend, election, candidate, name, call.deadline);
+    let resigned = elections::resign(call.accessor, election, candidate, name, call.deadline);
     Ok(Reply::at(resigned.await?, &Resigned { resigned: true }))
 }
 
 async fn leader(call: HttpCall<'_>, election: &str) -> Result<Reply<CandidateInfo>, Problem> {
     let queue = elections::queue(election);
-    let (leader, revision) = elections::leader(call.frontend, &queue, call.deadline).await?;
+    let (leader, revision) = elections::leader(call.accessor, &queue, call.deadline).await?;
     let leader = leader.ok_or(Error::NoLeader)?;
     Ok(Reply::at(revision, &shown(&leader)))
 }
 
 async fn candidates(call: HttpCall<'_>, election: &str) -> Result<Reply<Election>, Problem> {
-    let (candidates, revision) = elections::show(call.frontend, election, call.deadline).await?;
+    let (candidates, revision) = elections::show(call.accessor, election, call.deadline).await?;
     let election = Election {
         election: election.to_owned(),
         candidates: candidates.iter().map(shown).collect(),
@@ -161,7 +161,7 @@ fn shown(candidate: &ElectionCandidate) -> CandidateInfo {
 
 async fn observe(call: HttpCall<'_>, election: &str) -> Result<Streamed, Problem> {
     let observer =
-        Observer::begin(call.frontend, &elections::queue(election), call.deadline).await?;
+        Observer::begin(call.accessor, &elections::queue(election), call.deadline).await?;
     let mut frames = Frames::requested(call.parts);
     // Report immediately that there is no leader.
     if !observer.has_unreported_change() {
@@ -171,7 +171,7 @@ async fn observe(call: HttpCall<'_>, election: &str) -> Result<Streamed, Problem
         frames,
         None,
         call.shutdown,
-        call.frontend.until_abandoned(),
+        call.accessor.until_abandoned(),
         observer,
     ))
 }

@@ -14,7 +14,7 @@ use crate::call::{HttpCall, TIMEOUT};
 use crate::lease::{id, show, ttl};
 use crate::openapi::{self, Operation};
 use crate::problem::{Code, Problem};
-use crate::reply::{self, Answer, Reply};
+use crate::reply::{self, FullResponse, Reply};
 
 /// The maximum number of leases per listing or keepalive request.
 const LEASES_MAX: usize = 10_000;
@@ -40,7 +40,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             .query(TIMEOUT)
             .takes::<LeaseGrant>()
             .example(serde_json::json!({ "ttl": 60, "lease": "7" }))
-            .named()
+            .stores_idempotency_key()
             .creates()
             .fails(&[Code::LeaseExists]),
         openapi::get("get_lease", LEASE, "Returns a lease")
@@ -81,7 +81,7 @@ async fn grant(mut call: HttpCall<'_>) -> Result<Reply<LeaseGranted>, Problem> {
     let ttl = ttl(requested.ttl)?;
     let lease = requested.lease.as_deref().map(id).transpose()?;
     let name = call.idempotency_key(&body)?;
-    let granted = call.frontend.grant(lease, ttl, name, call.deadline).await?;
+    let granted = call.accessor.grant(lease, ttl, name, call.deadline).await?;
     let shown = LeaseGranted {
         lease: show(granted.id),
         ttl: granted.ttl.as_secs(),
@@ -94,8 +94,8 @@ async fn list(call: HttpCall<'_>) -> Result<Reply<LeasePage>, Problem> {
     let limit = call.params.number("limit", 1..=LEASES_MAX)?;
     let limit = limit.unwrap_or(LEASES_DEFAULT);
     let after = call.params.text("after")?.map(id).transpose()?.unwrap_or(0);
-    let mut leases = call.frontend.leases(call.deadline).await?;
-    call.frontend.check_current(call.deadline).await?;
+    let mut leases = call.accessor.leases(call.deadline).await?;
+    call.accessor.check_current(call.deadline).await?;
     leases.retain(|lease| lease.id > after);
     let more = leases.len() > limit;
     leases.truncate(limit);
@@ -104,9 +104,9 @@ async fn list(call: HttpCall<'_>) -> Result<Reply<LeasePage>, Problem> {
 }
 
 async fn get(call: HttpCall<'_>, lease: &str) -> Result<Reply<LeaseWithKeys>, Problem> {
-    let status = call.frontend.lease(id(lease)?, call.deadline).await?;
+    let status = call.accessor.lease(id(lease)?, call.deadline).await?;
     let keys = match call.params.flag("keys")? {
-        true => Some(call.frontend.lease_keys(&status, call.deadline).await?),
+        true => Some(call.accessor.lease_keys(&status, call.deadline).await?),
         false => None,
     };
     Ok(Reply::ok(&LeaseWithKeys {
@@ -115,15 +115,15 @@ async fn get(call: HttpCall<'_>, lease: &str) -> Result<Reply<LeaseWithKeys>, Pr
     }))
 }
 
-async fn revoke(call: HttpCall<'_>, lease: &str) -> Result<Answer, Problem> {
-    let revoked = call.frontend.revoke(id(lease)?, call.deadline).await?;
-    let revision = call.frontend.deletion_revision(revoked, call.deadline);
+async fn revoke(call: HttpCall<'_>, lease: &str) -> Result<FullResponse, Problem> {
+    let revoked = call.accessor.revoke(id(lease)?, call.deadline).await?;
+    let revision = call.accessor.deletion_revision(revoked, call.deadline);
     Ok(reply::done_at(revision.await))
 }
 
 async fn keep_alive(call: HttpCall<'_>, lease: &str) -> Result<Reply<LeaseAlive>, Problem> {
     let lease = id(lease)?;
-    let ttl = call.frontend.keep_alive(lease, call.deadline).await?;
+    let ttl = call.accessor.keep_alive(lease, call.deadline).await?;
     Ok(Reply::ok(&shown_alive((lease, Some(ttl)))))
 }
 
@@ -136,7 +136,7 @@ async fn keep_alive_many(mut call: HttpCall<'_>) -> Result<Reply<LeasesAlive>, P
         ));
     }
     let ids: Result<Vec<u64>, Problem> = requested.leases.iter().map(|lease| id(lease)).collect();
-    let alive = call.frontend.keep_all_alive(ids?, call.deadline).await?;
+    let alive = call.accessor.keep_all_alive(ids?, call.deadline).await?;
     let leases = alive.into_iter().map(shown_alive).collect();
     Ok(Reply::ok(&LeasesAlive { leases }))
 }

@@ -47,6 +47,6 @@ pub(super) async fn page<T: NameListing>(
     let limit = params.number("limit", 1..=NAMES_MAX)?;
     let (limit, after) = (limit.unwrap_or(NAMES_DEFAULT), params.text("after")?);
     let freshness = freshness(&params)?;
-    let page = names::list(call.frontend, kind, after, limit, freshness, deadline).await?;
+    let page = names::list(call.accessor, kind, after, limit, freshness, deadline).await?;
     Ok(Reply::at(page.revision, &T::new(page.names, page.has_more)))
 }

@@ -16,7 +16,7 @@ use crate::lease::{id, show, ttl};
 use crate::openapi::{self, Operation};
 use crate::problem::{Code, Problem, invalid};
 use crate::recipes::listing;
-use crate::reply::{self, Answer, Reply};
+use crate::reply::{self, FullResponse, Reply};
 
 /// The maximum length of `owner`.
 const OWNER_BYTES_MAX: usize = 1024;
@@ -39,14 +39,14 @@ pub(crate) fn operations() -> Vec<Operation> {
             .handler(self::acquire)
             .long()
             .takes::<LockAcquire>()
-            .named()
+            .stores_idempotency_key()
             .fails(&[Code::LeaseNotFound, Code::NotAcquired])
             .fails(&[Code::OtherKind, Code::SessionExpired]),
         openapi::post("release_lock", release, "Releases a lock")
             .preconditions(openapi::PreconditionUse::Existing)
             .handler(self::release)
             .takes::<LockHeld>()
-            .named()
+            .stores_idempotency_key()
             .fails(&[Code::NotHeld]),
         openapi::post("check_lock", check, "Checks that a lock is still held")
             .read_only()
@@ -71,7 +71,7 @@ async fn acquire(mut call: HttpCall<'_>, lock: &str) -> Result<Reply<LockAcquire
     let (requested, body) = call.json::<LockAcquire>().await?;
     let acquire_options = acquire_options(requested)?;
     let name = call.idempotency_key(&body)?;
-    let held = locks::acquire(call.frontend, lock, &acquire_options, name, call.deadline).await?;
+    let held = locks::acquire(call.accessor, lock, &acquire_options, name, call.deadline).await?;
     let acquired = LockAcquired {
         holder: holder(&held.key, held.token, held.lease),
         ttl: acquire_options
@@ -134,24 +134,24 @@ async fn release(mut call: HttpCall<'_>, lock: &str) -> Result<Reply<LockRelease
     let name = call.idempotency_key(&body)?;
     let key = Bytes::from(held.key);
     let revision =
-        locks::release(call.frontend, lock, &key, held.token, name, call.deadline).await?;
+        locks::release(call.accessor, lock, &key, held.token, name, call.deadline).await?;
     Ok(Reply::at(revision, &LockReleased { released: true }))
 }
 
 async fn check(mut call: HttpCall<'_>, lock: &str) -> Result<Reply<LockChecked>, Problem> {
     let (held, _) = call.json::<LockHeld>().await?;
     let key = Bytes::from(held.key);
-    let revision = locks::check(call.frontend, lock, &key, held.token, call.deadline).await?;
+    let revision = locks::check(call.accessor, lock, &key, held.token, call.deadline).await?;
     Ok(Reply::at(revision, &LockChecked { held: true }))
 }
 
-async fn force(call: HttpCall<'_>, lock: &str, lease: &str) -> Result<Answer, Problem> {
-    let revision = locks::force(call.frontend, lock, id(lease)?, call.deadline).await?;
+async fn force(call: HttpCall<'_>, lock: &str, lease: &str) -> Result<FullResponse, Problem> {
+    let revision = locks::force(call.accessor, lock, id(lease)?, call.deadline).await?;
     Ok(reply::done_at(revision))
 }
 
 async fn one(call: HttpCall<'_>, lock: &str) -> Result<Reply<LockQueue>, Problem> {
-    let (attempts, revision) = locks::show(call.frontend, lock, call.deadline).await?;
+    let (attempts, revision) = locks::show(call.accessor, lock, call.deadline).await?;
     let shown = |holds: bool| {
         let these = attempts.iter().filter(|attempt| attempt.holds == holds);
         let these = these.map(|attempt| LockAttempt {

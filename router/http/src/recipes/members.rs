@@ -16,7 +16,7 @@ use crate::media;
 use crate::openapi::{self, Operation};
 use crate::problem::{Code, Problem, invalid};
 use crate::recipes::listing;
-use crate::reply::{self, Answer, Reply, Streamed};
+use crate::reply::{self, FullResponse, Reply, Streamed};
 
 /// The default TTL in seconds.
 const TTL_S_DEFAULT: i64 = 10;
@@ -40,7 +40,7 @@ pub(crate) fn operations() -> Vec<Operation> {
             .query(TIMEOUT)
             .takes::<MemberJoin>()
             .example(serde_json::json!({ "id": "example", "ttl": 60, "metadata": { "zone": "a" } }))
-            .named()
+            .stores_idempotency_key()
             .creates()
             .fails(&[Code::Exists, Code::LeaseNotFound]),
         openapi::get("watch_members", watch, "Streams membership changes")
@@ -52,13 +52,13 @@ pub(crate) fn operations() -> Vec<Operation> {
             .handler(change)
             .query(ONE_PARAMS)
             .takes::<MemberChange>()
-            .named()
+            .stores_idempotency_key()
             .done()
             .fails(&[Code::MemberNotFound]),
         openapi::delete("leave", MEMBER, "Leaves")
             .handler(leave)
             .query(ONE_PARAMS)
-            .named()
+            .stores_idempotency_key()
             .done()
             .fails(&[Code::MemberNotFound]),
     ]
@@ -77,7 +77,7 @@ async fn join(mut call: HttpCall<'_>, group: &str) -> Result<Reply<Member>, Prob
         lease,
     };
     let name = call.idempotency_key(&body)?;
-    let joined = members::join(call.frontend, group, &joining, name, call.deadline).await;
+    let joined = members::join(call.accessor, group, &joining, name, call.deadline).await;
     let (member, revision) = joined?;
     Ok(Reply::at(revision, &shown(&member)).with_status(StatusCode::CREATED))
 }
@@ -96,7 +96,7 @@ pub(crate) fn check_metadata(metadata: &Written) -> Result<(), Problem> {
 }
 
 async fn list(call: HttpCall<'_>, group: &str) -> Result<Reply<MemberList>, Problem> {
-    let (members, revision) = members::list(call.frontend, group, call.deadline).await?;
+    let (members, revision) = members::list(call.accessor, group, call.deadline).await?;
     let members = members.iter().map(shown).collect();
     Ok(Reply::at(revision, &MemberList { members }))
 }
@@ -107,19 +107,23 @@ fn joined(call: &HttpCall<'_>) -> Result<Option<u64>, Problem> {
     Ok(joined.map(|joined| joined as u64))
 }
 
-async fn change(mut call: HttpCall<'_>, group: &str, member: &str) -> Result<Answer, Problem> {
-    let (frontend, joined, deadline) = (call.frontend, joined(&call)?, call.deadline);
+async fn change(
+    mut call: HttpCall<'_>,
+    group: &str,
+    member: &str,
+) -> Result<FullResponse, Problem> {
+    let (accessor, joined, deadline) = (call.accessor, joined(&call)?, call.deadline);
     let (MemberChange { metadata }, body) = call.json().await?;
     let metadata = checked(&metadata)?;
     let name = call.idempotency_key_with_legacy(call.params, &body, &[&body])?;
-    let changed = members::change(frontend, group, member, joined, &metadata, name, deadline);
+    let changed = members::change(accessor, group, member, joined, &metadata, name, deadline);
     Ok(reply::done_at(changed.await?))
 }
 
-async fn leave(call: HttpCall<'_>, group: &str, member: &str) -> Result<Answer, Problem> {
+async fn leave(call: HttpCall<'_>, group: &str, member: &str) -> Result<FullResponse, Problem> {
     let joined = joined(&call)?;
     let name = call.idempotency_key_with_legacy(call.params, b"", &[])?;
-    let left = members::leave(call.frontend, group, member, joined, name, call.deadline);
+    let left = members::leave(call.accessor, group, member, joined, name, call.deadline);
     Ok(reply::done_at(left.await?))
 }
 
@@ -134,7 +138,7 @@ fn shown(member: &GroupMember) -> Member {
 }
 
 async fn watch(call: HttpCall<'_>, group: &str) -> Result<Streamed, Problem> {
-    let watch = MemberWatch::open(call.frontend, group, call.deadline).await?;
+    let watch = MemberWatch::open(call.accessor, group, call.deadline).await?;
     let mut frames = Frames::requested(call.parts);
     frames.shared(watch.results(), "members", |frames| {
         let members = watch.members().iter().map(shown).collect();
@@ -148,7 +152,7 @@ async fn watch(call: HttpCall<'_>, group: &str) -> Result<Streamed, Problem> {
         frames,
         None,
         call.shutdown,
-        call.frontend.until_abandoned(),
+        call.accessor.until_abandoned(),
         watch,
     ))
 }

@@ -18,7 +18,7 @@ use crate::frames::{self, Frames, MessageSource};
 use crate::openapi::{self, Operation};
 use crate::problem::{Code, Problem};
 use crate::recipes::listing;
-use crate::reply::{self, Answer, Reply, Streamed};
+use crate::reply::{self, FullResponse, Reply, Streamed};
 use crate::serializable::freshness;
 
 const SERVICE: &str = "/v1/services/{service}";
@@ -107,32 +107,36 @@ fn registered(call: &HttpCall<'_>) -> Result<Option<u64>, Problem> {
     Ok(revision.map(|revision| revision as u64))
 }
 
-async fn register(mut call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
+async fn register(
+    mut call: HttpCall<'_>,
+    service: &str,
+    id: &str,
+) -> Result<FullResponse, Problem> {
     let (requested, _) = call.json::<ServiceRegister>().await?;
     let health = requested.status.map(|named| Health {
         status: status(named),
         note: String::new(),
     });
     let (instance, health) = (requested_instance(requested)?, health.as_ref());
-    let (frontend, deadline) = (call.frontend, call.deadline);
+    let (accessor, deadline) = (call.accessor, call.deadline);
     let must_exist = condition::required_existence(condition::of_write(&call.parts.headers)?)?;
     let revision = services::register(
-        frontend, service, id, &instance, health, must_exist, deadline,
+        accessor, service, id, &instance, health, must_exist, deadline,
     )
     .await?;
     let revision = revision.ok_or_else(|| condition::wrong_existence(must_exist == Some(false)))?;
-    let mut answer = reply::done_at(revision);
+    let mut response = reply::done_at(revision);
     let is_hidden = (id == "watch").then(|| HIDDEN_ID.to_owned());
     for warning in warnings(service, &instance).into_iter().chain(is_hidden) {
         let warning = HeaderValue::try_from(warning).expect("a warning is printable ASCII");
-        answer.headers_mut().append("caucus-warning", warning);
+        response.headers_mut().append("caucus-warning", warning);
     }
-    Ok(answer)
+    Ok(response)
 }
 
-async fn deregister(call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
-    let (frontend, registered, deadline) = (call.frontend, registered(&call)?, call.deadline);
-    let revision = services::deregister(frontend, service, id, registered, deadline).await?;
+async fn deregister(call: HttpCall<'_>, service: &str, id: &str) -> Result<FullResponse, Problem> {
+    let (accessor, registered, deadline) = (call.accessor, registered(&call)?, call.deadline);
+    let revision = services::deregister(accessor, service, id, registered, deadline).await?;
     Ok(reply::done_at(revision))
 }
 
@@ -140,18 +144,22 @@ async fn start_maintenance(
     mut call: HttpCall<'_>,
     service: &str,
     id: &str,
-) -> Result<Answer, Problem> {
-    let (frontend, registered, deadline) = (call.frontend, registered(&call)?, call.deadline);
+) -> Result<FullResponse, Problem> {
+    let (accessor, registered, deadline) = (call.accessor, registered(&call)?, call.deadline);
     let (ServiceMaintenance { reason }, _) = call.json().await?;
     check_length("reason", reason.len(), TEXT_BYTES_MAX)?;
     let reason = Some(reason.as_str());
-    let set = services::set_maintenance(frontend, service, id, reason, registered, deadline);
+    let set = services::set_maintenance(accessor, service, id, reason, registered, deadline);
     Ok(reply::done_at(set.await?))
 }
 
-async fn end_maintenance(call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
-    let (frontend, registered, deadline) = (call.frontend, registered(&call)?, call.deadline);
-    let ended = services::set_maintenance(frontend, service, id, None, registered, deadline);
+async fn end_maintenance(
+    call: HttpCall<'_>,
+    service: &str,
+    id: &str,
+) -> Result<FullResponse, Problem> {
+    let (accessor, registered, deadline) = (call.accessor, registered(&call)?, call.deadline);
+    let ended = services::set_maintenance(accessor, service, id, None, registered, deadline);
     Ok(reply::done_at(ended.await?))
 }
 
@@ -162,13 +170,17 @@ async fn get(
 ) -> Result<Reply<shown::Instance>, Problem> {
     let freshness = freshness(call.params)?;
     let (found, revision) =
-        services::show_instance(call.frontend, service, id, freshness, call.deadline).await?;
+        services::show_instance(call.accessor, service, id, freshness, call.deadline).await?;
     let found = found.ok_or(Error::NotFound)?;
     Ok(Reply::at(revision, &shown_instance(found)))
 }
 
-async fn heartbeat(mut call: HttpCall<'_>, service: &str, id: &str) -> Result<Answer, Problem> {
-    let (frontend, registered, deadline) = (call.frontend, registered(&call)?, call.deadline);
+async fn heartbeat(
+    mut call: HttpCall<'_>,
+    service: &str,
+    id: &str,
+) -> Result<FullResponse, Problem> {
+    let (accessor, registered, deadline) = (call.accessor, registered(&call)?, call.deadline);
     let (requested, _) = call.json::<ServiceHeartbeat>().await?;
     check_length("note", requested.note.len(), TEXT_BYTES_MAX)?;
     let health = Health {
@@ -176,7 +188,7 @@ async fn heartbeat(mut call: HttpCall<'_>, service: &str, id: &str) -> Result<An
         note: requested.note,
     };
     let (maintenance, revision) =
-        services::heartbeat(frontend, service, id, &health, registered, deadline).await?;
+        services::heartbeat(accessor, service, id, &health, registered, deadline).await?;
     // A heartbeat without `registered` always receives status 204.
     let Some(maintenance) = maintenance.filter(|_| registered.is_some()) else {
         return Ok(reply::done_at(revision));
@@ -193,7 +205,7 @@ async fn list(call: HttpCall<'_>, service: &str) -> Result<Reply<Instances>, Pro
     let tag = call.params.text("tag")?;
     let freshness = freshness(call.params)?;
     let (mut all, revision) =
-        services::show(call.frontend, service, freshness, call.deadline).await?;
+        services::show(call.accessor, service, freshness, call.deadline).await?;
     all.retain(|found| !healthy || found.health.status != Status::Critical);
     if let Some(tag) = tag {
         all.retain(|found| found.instance.tags.iter().any(|has| has == tag));
@@ -205,14 +217,14 @@ async fn list(call: HttpCall<'_>, service: &str) -> Result<Reply<Instances>, Pro
 async fn watch(call: HttpCall<'_>, service: &str) -> Result<Streamed, Problem> {
     let sends_changes = call.params.flag("changes")?;
     let freshness = freshness(call.params)?;
-    let watch = ServiceWatch::open(call.frontend, service, freshness, call.deadline).await?;
+    let watch = ServiceWatch::open(call.accessor, service, freshness, call.deadline).await?;
     let mut frames = Frames::requested(call.parts);
     write_all(&mut frames, &watch);
     Ok(frames::respond(
         frames,
         None,
         call.shutdown,
-        call.frontend.until_unreadable(),
+        call.accessor.until_unreadable(),
         InstanceStream {
             watch,
             sends_changes,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_recipes::responses::{ReplayRecord, ResponseSlot};
 use caucus_router::Outcome;
 use http::request::Parts;
@@ -47,7 +47,7 @@ impl ResponseRecorder {
     pub(crate) async fn begin(
         key_use: IdempotencyUse,
         route: &Route,
-        frontend: &Frontend,
+        accessor: &Accessor,
         parts: &Parts,
         query: &Query,
         payload: &mut Payload,
@@ -66,10 +66,10 @@ impl ResponseRecorder {
         };
         // The handler reports a body that cannot be read.
         if let Ok(body) = payload.peek().await
-            && let Some(seals) = RequestSeals::of(frontend, parts, query, &body)
+            && let Some(seals) = RequestSeals::of(accessor, parts, query, &body)
         {
-            let timeout = timeout_of(frontend, parts, query);
-            match recorder.acquire(frontend, &seals, timeout).await {
+            let timeout = timeout_of(accessor, parts, query);
+            match recorder.acquire(accessor, &seals, timeout).await {
                 Ok(acquired) => recorder.slot = acquired,
                 Err(problem) if recorder.is_limited => return Err(problem),
                 Err(problem) if stops_write(recorder.needs_claim, problem.code) => {
@@ -84,7 +84,7 @@ impl ResponseRecorder {
     /// Returns a slot that has a response, or that this request may fill. Returns `None` if there is no room.
     async fn acquire(
         &mut self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         seals: &RequestSeals,
         timeout: Duration,
     ) -> Result<Option<ResponseSlot>, Problem> {
@@ -93,7 +93,7 @@ impl ResponseRecorder {
         let wait_until = Instant::now() + timeout;
         let may_run_again = self.key_use == IdempotencyUse::Recorded;
         if self.needs_claim {
-            let checked = seals.check_groups(frontend, wait_until).await;
+            let checked = seals.check_groups(accessor, wait_until).await;
             checked.map_err(Problem::from)?;
         }
         let mut is_contended = false;
@@ -106,8 +106,8 @@ impl ResponseRecorder {
                 true => in_progress(),
                 false => Problem::from(error),
             };
-            let (mut slot, legacy) = seals.look_up(frontend, deadline).await.map_err(failed)?;
-            let now_ms = (frontend.options().unix_ms)();
+            let (mut slot, legacy) = seals.look_up(accessor, deadline).await.map_err(failed)?;
+            let now_ms = (accessor.options().unix_ms)();
             let found = legacy.as_ref().unwrap_or(&slot).found.as_ref();
             match found.map(|record| (record.status, record.expires_ms)) {
                 Some((1.., _)) => return Ok(Some(legacy.unwrap_or(slot))),
@@ -116,7 +116,7 @@ impl ResponseRecorder {
                 Some(_) | None if !slot.admit() => return Ok(None),
                 Some(_) | None => {
                     if self.prepays {
-                        let paid = frontend.prepay_write();
+                        let paid = accessor.prepay_write();
                         self.is_limited = paid.is_err();
                         paid.map_err(failed)?;
                     }
@@ -218,9 +218,9 @@ fn in_progress() -> Problem {
 }
 
 /// Returns the request's timeout. The handler reports a malformed one.
-fn timeout_of(frontend: &Frontend, parts: &Parts, query: &Query) -> Duration {
-    let timeout = valid_timeout(query, parts, frontend.options());
-    timeout.unwrap_or(frontend.options().timeout)
+fn timeout_of(accessor: &Accessor, parts: &Parts, query: &Query) -> Duration {
+    let timeout = valid_timeout(query, parts, accessor.options());
+    timeout.unwrap_or(accessor.options().timeout)
 }
 
 /// A record is an ordinary key, so its writer must not be able to set a cookie or a media type.

@@ -1,6 +1,6 @@
 //! The identity of a recorded write, which names its record.
 
-use caucus_access::{Frontend, RequestSeal};
+use caucus_access::{Accessor, RequestSeal};
 use caucus_recipes::responses::ResponseSlot;
 use caucus_router::Error;
 use http::request::Parts;
@@ -23,7 +23,7 @@ pub(super) struct RequestSeals {
 impl RequestSeals {
     /// Returns `None` if the request must not be recorded.
     pub(super) fn of(
-        frontend: &Frontend,
+        accessor: &Accessor,
         parts: &Parts,
         query: &Query,
         body: &[u8],
@@ -48,7 +48,7 @@ impl RequestSeals {
         }
         let seal = |params: &[Vec<u8>]| {
             let params = params.iter().map(Vec::as_slice);
-            frontend.seal_request(&Vec::from_iter(request.iter().copied().chain(params)))
+            accessor.seal_request(&Vec::from_iter(request.iter().copied().chain(params)))
         };
         let canonical = query.canonical_form();
         let legacy = query.legacy_form();
@@ -67,12 +67,12 @@ impl RequestSeals {
     /// Fails early and without an effect if a group that can have the record is known to be unavailable.
     pub(super) async fn check_groups(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         deadline: Instant,
     ) -> Result<(), Error> {
-        ResponseSlot::check_group(frontend, &self.canonical, deadline).await?;
+        ResponseSlot::check_group(accessor, &self.canonical, deadline).await?;
         match &self.legacy {
-            Some(legacy) => ResponseSlot::check_group(frontend, legacy, deadline).await,
+            Some(legacy) => ResponseSlot::check_group(accessor, legacy, deadline).await,
             None => Ok(()),
         }
     }
@@ -80,14 +80,14 @@ impl RequestSeals {
     /// Returns the canonical slot, and the legacy one if only that has a record.
     pub(super) async fn look_up(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         deadline: Instant,
     ) -> Result<(ResponseSlot, Option<ResponseSlot>), Error> {
-        let slot = ResponseSlot::look_up(frontend, self.canonical.clone(), deadline).await?;
+        let slot = ResponseSlot::look_up(accessor, self.canonical.clone(), deadline).await?;
         let (None, Some(seal)) = (&slot.found, &self.legacy) else {
             return Ok((slot, None));
         };
-        let legacy = ResponseSlot::look_up(frontend, seal.clone(), deadline).await?;
+        let legacy = ResponseSlot::look_up(accessor, seal.clone(), deadline).await?;
         Ok((slot, legacy.found.is_some().then_some(legacy)))
     }
 }

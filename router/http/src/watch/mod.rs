@@ -18,7 +18,7 @@ mod request;
 mod write;
 
 use axum::body::Body;
-use caucus_access::{Frontend, ProgressTimer, Watches};
+use caucus_access::{Accessor, ProgressTimer, Watches};
 use caucus_api::holders::has_leased_key;
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_http_types::watch::{self as shown, WatchSynced};
@@ -62,13 +62,13 @@ async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
     let requested = request::parse(&call)?;
     let deadline = Instant::now() + requested.timeout;
     let frames = Frames::requested(call.parts);
-    let mut stream = HttpWatch::new(call.frontend, requested);
+    let mut stream = HttpWatch::new(call.accessor, requested);
     let revision = stream.open(deadline).await?;
     Ok(frames::respond(
         frames,
         Some(revision),
         call.shutdown,
-        call.frontend.until_unreadable(),
+        call.accessor.until_unreadable(),
         stream,
     ))
 }
@@ -94,7 +94,7 @@ impl MessageSource for HttpWatch {
 
 /// The state of a watch response.
 struct HttpWatch {
-    frontend: Frontend,
+    accessor: Accessor,
     watches: Watches,
     /// The request. Its `initial` is the part of the snapshot that remains to be sent.
     request: HttpWatchRequest,
@@ -109,15 +109,15 @@ struct HttpWatch {
 }
 
 impl HttpWatch {
-    fn new(frontend: &Frontend, requested: HttpWatchRequest) -> HttpWatch {
+    fn new(accessor: &Accessor, requested: HttpWatchRequest) -> HttpWatch {
         let (notifications, tick) = NotificationSchedule::new(requested.progress);
-        let mut watches = frontend.watches();
+        let mut watches = accessor.watches();
         watches.end_at_gaps();
         if requested.requires_leader {
             watches.require_progress();
         }
         HttpWatch {
-            frontend: frontend.clone(),
+            accessor: accessor.clone(),
             watches,
             sent: 0,
             is_first_page: true,
@@ -139,14 +139,14 @@ impl HttpWatch {
         let HttpWatchRequest { spec, initial, .. } = &mut self.request;
         if let Some(listing) = initial {
             // An `EventSource` stops after an error status, but reconnects after any stream that has ended.
-            self.frontend.check_watch(spec, deadline).await?;
-            let revision = self.frontend.granted(deadline).await?;
-            listing.read_at(self.frontend.pin(revision));
+            self.accessor.check_watch(spec, deadline).await?;
+            let revision = self.accessor.granted(deadline).await?;
+            listing.read_at(self.accessor.pin(revision));
             return Ok(revision);
         }
         if let Some(from) = spec.from {
             let before = Revision(from.0.saturating_sub(1));
-            self.frontend.check_granted(before, deadline).await?;
+            self.accessor.check_granted(before, deadline).await?;
         }
         let from = self.watches.open(WATCH, spec, deadline).await?;
         self.position = self.id(from.0 - 1);
@@ -158,13 +158,13 @@ impl HttpWatch {
         let deadline = Instant::now() + self.request.timeout;
         listing.limit = PAGE_KEYS_MAX;
         let page = match std::mem::take(&mut self.is_first_page) {
-            true => self.frontend.list_first(&mut listing, deadline).await?,
-            false => self.frontend.list(&listing, Revision(0), deadline).await?,
+            true => self.accessor.list_first(&mut listing, deadline).await?,
+            false => self.accessor.list(&listing, Revision(0), deadline).await?,
         };
         self.request.spec.from = Some(Revision(page.revision.0 + 1));
         let HttpWatchRequest { spec, filter, .. } = &self.request;
         if has_leased_key(&page.items) {
-            self.frontend.check_current(deadline).await?;
+            self.accessor.check_current(deadline).await?;
         }
         for item in &page.items {
             if let (Some(record), true) = (&item.record, filter.passes_key(&item.key)) {
@@ -200,7 +200,7 @@ impl HttpWatch {
                         next = has_room.then(|| self.watches.try_next()).flatten();
                     }
                 }
-                revision = self.timer.next(&self.frontend), if refreshes => {
+                revision = self.timer.next(&self.accessor), if refreshes => {
                     if self.notifications.tick() || self.position < Some(revision.0) {
                         self.watches.reach(WATCH, revision);
                     }

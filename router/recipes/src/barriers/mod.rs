@@ -16,7 +16,7 @@ mod round;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{Frontend, Upkeep};
+use caucus_access::{Accessor, Upkeep};
 use caucus_api::ProblemKind;
 use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{Compare, Item, Put, RangeRead, Ranged};
@@ -80,7 +80,7 @@ fn inside(barrier: &str, rest: &str) -> Bytes {
 
 /// Closes a single barrier. Does nothing if it is already closed.
 pub async fn close(
-    frontend: &Frontend,
+    accessor: &Accessor,
     barrier: &str,
     name: Option<IdempotencyKey>,
     deadline: Instant,
@@ -88,23 +88,23 @@ pub async fn close(
     let closed = inside(barrier, "closed");
     let steps = TxnBuilder::new().if_created(&closed, 0);
     let steps = steps.put(&closed, Put::default());
-    Ok(frontend.execute(steps, name, deadline).await?.store)
+    Ok(accessor.execute(steps, name, deadline).await?.store)
 }
 
 /// Opens a single barrier, which releases all waiters.
 pub async fn open(
-    frontend: &Frontend,
+    accessor: &Accessor,
     barrier: &str,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let steps = TxnBuilder::new().remove(&inside(barrier, "closed"));
-    Ok(frontend.execute(steps, name, deadline).await?.store)
+    Ok(accessor.execute(steps, name, deadline).await?.store)
 }
 
 /// Returns the status of a barrier.
 pub async fn show(
-    frontend: &Frontend,
+    accessor: &Accessor,
     barrier: &str,
     deadline: Instant,
 ) -> Result<(BarrierStatus, Revision), Error> {
@@ -116,7 +116,7 @@ pub async fn show(
             count_only: true,
             ..RangeRead::default()
         });
-    let mut done = frontend.execute(steps, None, deadline).await?;
+    let mut done = accessor.execute(steps, None, deadline).await?;
     let status = BarrierStatus {
         closed: done.record(0).is_some(),
         ready: done.record(1).is_some(),
@@ -127,13 +127,13 @@ pub async fn show(
 
 /// Waits until a single barrier is open.
 pub async fn wait(
-    frontend: &Frontend,
+    accessor: &Accessor,
     barrier: &str,
     until: Instant,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let closed = inside(barrier, "closed");
-    let mut mirror = Mirror::open(frontend, &closed, deadline).await?;
+    let mut mirror = Mirror::open(accessor, &closed, deadline).await?;
     while mirror.keys().contains_key(&closed) {
         let changed = timeout_at(until, mirror.next()).await;
         changed.map_err(|_| Error::Late("the barrier is closed"))??;
@@ -144,15 +144,15 @@ pub async fn wait(
 /// Enters a double barrier and waits until `parties` have entered. A caller that gives up leaves again. Retries with
 /// the same idempotency key enter only once.
 pub async fn enter(
-    frontend: &Frontend,
+    accessor: &Accessor,
     barrier: &str,
     (parties, ttl_s): (usize, u64),
     name: Option<IdempotencyKey>,
     until: Instant,
     deadline: Instant,
 ) -> Result<HeldEntry, Error> {
-    let (frontend, barrier) = (frontend.clone(), barrier.to_owned());
-    let adding = async move { add_party(&frontend, &barrier, ttl_s, name, deadline).await };
+    let (accessor, barrier) = (accessor.clone(), barrier.to_owned());
+    let adding = async move { add_party(&accessor, &barrier, ttl_s, name, deadline).await };
     let (mut party, may_be_replayed) = Completion::new(adding).await?;
     let waited = async {
         if may_be_replayed {
@@ -173,14 +173,14 @@ pub async fn enter(
 
 /// Writes the key of a party. Also returns whether an earlier request may have written it.
 async fn add_party(
-    frontend: &Frontend,
+    accessor: &Accessor,
     barrier: &str,
     ttl_s: u64,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<(Party, bool), Error> {
     let place = directory(KIND, barrier);
-    let lease = frontend.draw_for_key(&place, name, deadline).await?;
+    let lease = accessor.draw_for_key(&place, name, deadline).await?;
     let key = inside(barrier, &format!("in/{lease:016x}"));
     let ready = inside(barrier, "ready");
     let put = Put {
@@ -193,11 +193,11 @@ async fn add_party(
         .put(&key, put);
     // Clean up a finished round first, because the idempotency key allows only one attempt to enter.
     let steps = TxnBuilder::new().read(&ready);
-    let mut begun = frontend.execute(steps, None, deadline).await?;
+    let mut begun = accessor.execute(steps, None, deadline).await?;
     if begun.record(0).is_some() {
-        reset_if_empty(frontend, barrier, deadline).await?;
+        reset_if_empty(accessor, barrier, deadline).await?;
     }
-    let done = frontend.execute(go_in, name, deadline).await?;
+    let done = accessor.execute(go_in, name, deadline).await?;
     if !done.held {
         return Err(Error::Begun);
     }
@@ -206,7 +206,7 @@ async fn add_party(
         return Err(Error::Lost);
     }
     let party = Party {
-        frontend: frontend.clone(),
+        accessor: accessor.clone(),
         barrier: barrier.to_owned(),
         place,
         key,
@@ -230,18 +230,18 @@ impl Error {
 
 /// Resets the barrier for the next round if all parties have left. Returns whether they had.
 async fn reset_if_empty(
-    frontend: &Frontend,
+    accessor: &Accessor,
     barrier: &str,
     deadline: Instant,
 ) -> Result<bool, caucus_router::Error> {
     let steps = TxnBuilder::new().if_none(&inside(barrier, "in/"));
     let steps = steps.remove(&inside(barrier, "ready"));
-    Ok(frontend.execute(steps, None, deadline).await?.held)
+    Ok(accessor.execute(steps, None, deadline).await?.held)
 }
 
 /// A guard that revokes the party's lease on drop, unless `stays` is set.
 struct Party {
-    frontend: Frontend,
+    accessor: Accessor,
     barrier: String,
     /// The barrier's directory.
     place: Bytes,
@@ -256,14 +256,14 @@ struct Party {
 impl Drop for Party {
     fn drop(&mut self) {
         if !self.stays {
-            let (frontend, lease) = (self.frontend.as_system(), self.lease);
+            let (accessor, lease) = (self.accessor.as_system(), self.lease);
             let barrier = std::mem::take(&mut self.barrier);
             drop(Completion::new(async move {
-                let deadline = Instant::now() + frontend.options().timeout;
+                let deadline = Instant::now() + accessor.options().timeout;
                 // If this fails, the lease expires.
-                _ = frontend.revoke(lease, deadline).await;
+                _ = accessor.revoke(lease, deadline).await;
                 // The party may have been the last of a round. If this fails, the next party resets the barrier.
-                if let Err(error) = reset_if_empty(&frontend, &barrier, deadline).await {
+                if let Err(error) = reset_if_empty(&accessor, &barrier, deadline).await {
                     BackgroundTask::Cleanup.retries(error);
                 }
             }));
@@ -277,14 +277,14 @@ impl Party {
     }
 
     fn deadline(&self) -> Instant {
-        Instant::now() + self.frontend.options().timeout
+        Instant::now() + self.accessor.options().timeout
     }
 
     /// Claims the key of an earlier request with the same idempotency key, whose timeout then no longer removes it.
     async fn take_over(&mut self, deadline: Instant) -> Result<(), Error> {
         let steps = TxnBuilder::new().if_created(&self.key, self.created);
         let touch = steps.touch(&self.key);
-        let touched = self.frontend.execute(touch, None, deadline).await?;
+        let touched = self.accessor.execute(touch, None, deadline).await?;
         if !touched.held || touched.problem.is_some() {
             return Err(self.lost().await);
         }
@@ -326,10 +326,10 @@ impl Party {
         until: Instant,
         deadline: Instant,
     ) -> Result<Option<Revision>, Error> {
-        let (system, ready) = (self.frontend.as_system(), self.under("ready"));
+        let (system, ready) = (self.accessor.as_system(), self.under("ready"));
         // A watch on all parties would be quadratic. Only one of the two watches counts toward the user's limit.
-        let after = self.frontend.granted(deadline).await?;
-        let mut round = RangeChanges::of_key(&self.frontend, &ready, after, deadline).await?;
+        let after = self.accessor.granted(deadline).await?;
+        let mut round = RangeChanges::of_key(&self.accessor, &ready, after, deadline).await?;
         let mut own = RangeChanges::of_key(&system, &self.key, after, deadline).await?;
         // Without this party's key, `ready` would belong to a round that has not counted the party.
         let read_ready = TxnBuilder::new()
@@ -342,7 +342,7 @@ impl Party {
             uncounted: true,
             ..RangeRead::default()
         });
-        let mut found = self.frontend.execute(steps, None, deadline).await?;
+        let mut found = self.accessor.execute(steps, None, deadline).await?;
         let mut started = found.record(0);
         // A position never rises, so only a later party can complete a round that this attempt does not start.
         if found.held && started.is_none() && self.position(found.ranged(1)).await? >= parties {
@@ -377,10 +377,10 @@ impl Party {
         };
         if !sample.more {
             sample.items.into_iter().for_each(count);
-        } else if let Some(ahead) = followed_ahead(&self.frontend, &entered, revisions).await {
+        } else if let Some(ahead) = followed_ahead(&self.accessor, &entered, revisions).await {
             return Ok(ahead + 1);
         } else {
-            scan_prefix(&self.frontend, &entered, self.deadline(), count).await?;
+            scan_prefix(&self.accessor, &entered, self.deadline(), count).await?;
         }
         Ok(position)
     }
@@ -395,15 +395,15 @@ impl Party {
             relation: Relation::Greater as i32,
             target: Some(Target::Count((parties as u64).saturating_sub(1))),
         });
-        let frontend = self.frontend.exempt_from_quotas();
-        let transacted = frontend.txn(txn, None, self.deadline()).await;
+        let accessor = self.accessor.exempt_from_quotas();
+        let transacted = accessor.txn(txn, None, self.deadline()).await;
         transacted.or_else(Transacted::revision_only)?;
         Ok(())
     }
 
     /// Leaves the barrier. If the round has started, it counted this party, and the request succeeds instead.
     async fn time_out(&self) -> Result<Revision, Error> {
-        let (system, ready) = (self.frontend.as_system(), self.under("ready"));
+        let (system, ready) = (self.accessor.as_system(), self.under("ready"));
         let guard = TxnBuilder::new().if_changed(&self.key, self.modified);
         let (guard, entry) = (guard.if_created(&ready, 0), (&self.key, Some(self.lease)));
         let removed = remove_entry(&system, guard, entry, None, self.deadline()).await?;
@@ -422,7 +422,7 @@ impl Party {
     }
 
     async fn alive(&self) -> Result<(), Error> {
-        match self.frontend.keep_alive(self.lease, self.deadline()).await {
+        match self.accessor.keep_alive(self.lease, self.deadline()).await {
             Ok(_) => Ok(()),
             Err(LeaseError::NotFound | LeaseError::Exists) => Err(self.lost().await),
             Err(LeaseError::Store(error)) => Err(error.into()),
@@ -431,7 +431,7 @@ impl Party {
 
     /// Removes what remains of a party whose key or lease has ended, and returns the error to report.
     async fn lost(&self) -> Error {
-        let (system, deadline) = (self.frontend.as_system(), self.deadline());
+        let (system, deadline) = (self.accessor.as_system(), self.deadline());
         let removal = remove_lost(&system, &self.key, self.created, Some(self.lease), deadline);
         removal.await.map_or_else(Error::Store, |()| Error::Lost)
     }
@@ -439,14 +439,14 @@ impl Party {
 
 /// Leaves a double barrier and waits until all other parties have left.
 pub async fn leave(
-    frontend: &Frontend,
+    accessor: &Accessor,
     barrier: &str,
     (key, token): (&Bytes, u64),
     until: Instant,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    let frontend = &frontend.for_upkeep(Upkeep::Release);
-    let (own_frontend, name, own_key) = (frontend.clone(), barrier.to_owned(), key.clone());
+    let accessor = &accessor.for_upkeep(Upkeep::Release);
+    let (own_frontend, name, own_key) = (accessor.clone(), barrier.to_owned(), key.clone());
     let leaving = async move {
         let left = remove_party(&own_frontend, &name, (&own_key, token), deadline).await?;
         let reset = Completion::new(async move {
@@ -457,7 +457,7 @@ pub async fn leave(
         Ok::<_, Error>((left, reset))
     };
     let (left, reset) = Completion::new(leaving).await?;
-    let finished = finish_round(frontend, barrier, (key, left), until, deadline).await;
+    let finished = finish_round(accessor, barrier, (key, left), until, deadline).await;
     let revision = finished.map_err(Error::after_write)?;
     reset.await.map_err(after_write)?;
     Ok(revision)
@@ -465,7 +465,7 @@ pub async fn leave(
 
 /// Removes a party's key and its lease, and returns the revision of the removal.
 async fn remove_party(
-    frontend: &Frontend,
+    accessor: &Accessor,
     barrier: &str,
     (key, token): (&Bytes, u64),
     deadline: Instant,
@@ -477,12 +477,12 @@ async fn remove_party(
     });
     let lease = lease.ok_or(Error::NotIn)?;
     let steps = if_entry(key, token).remove(key).drop(lease);
-    let mut done = frontend.execute(steps, None, deadline).await?;
+    let mut done = accessor.execute(steps, None, deadline).await?;
     if let Some(ProblemKind::LeaseHasKeys) = done.problem.map(|problem| problem.kind()) {
         let steps = if_entry(key, token).remove(key);
-        done = frontend.execute(steps, None, deadline).await?;
+        done = accessor.execute(steps, None, deadline).await?;
         if done.held {
-            frontend.revoke_released(lease, deadline).await?;
+            accessor.revoke_released(lease, deadline).await?;
         }
     }
     if !done.held || done.problem.is_some() {
@@ -493,7 +493,7 @@ async fn remove_party(
 
 /// Waits until the parties that had entered before revision `left` have left too.
 async fn finish_round(
-    frontend: &Frontend,
+    accessor: &Accessor,
     barrier: &str,
     (key, left): (&Bytes, u64),
     until: Instant,
@@ -507,7 +507,7 @@ async fn finish_round(
         limit: SAMPLE_PARTIES as usize,
         ..Listing::default()
     };
-    let sample = Box::pin(frontend.list(&listing, Revision(0), deadline)).await?;
+    let sample = Box::pin(accessor.list(&listing, Revision(0), deadline)).await?;
     let is_earlier = |item: &Item| {
         item.record
             .as_ref()
@@ -515,12 +515,12 @@ async fn finish_round(
     };
     // Only a round that is known to continue uses the follower, so a wait of zero never misses the end of a round.
     if sample.next.is_none() || !sample.items.iter().any(is_earlier) {
-        return watch_parties(frontend, &prefix, left, until, deadline).await;
+        return watch_parties(accessor, &prefix, left, until, deadline).await;
     }
     // This watch counts toward the user's limit, and ends when the user loses the permission.
-    let after = frontend.granted(deadline).await?;
-    let mut own = RangeChanges::of_key(frontend, key, after, deadline).await?;
-    let mut drained = wait_until_drained(frontend, &prefix, left);
+    let after = accessor.granted(deadline).await?;
+    let mut own = RangeChanges::of_key(accessor, key, after, deadline).await?;
+    let mut drained = wait_until_drained(accessor, &prefix, left);
     loop {
         tokio::select! {
             biased;
@@ -540,7 +540,7 @@ fn stopping() -> Error {
 
 /// Like [`finish_round`], with the request's own scan and watch of all parties.
 async fn watch_parties(
-    frontend: &Frontend,
+    accessor: &Accessor,
     prefix: &Bytes,
     left: u64,
     until: Instant,
@@ -551,7 +551,7 @@ async fn watch_parties(
     let mut parties = EarlierParties::before(left);
     let visit = |item: Item| parties.load(&item.key, &item.record.unwrap_or_default());
     let (mut revision, mut changes) =
-        RangeChanges::after_scan(frontend, prefix, deadline, visit).await?;
+        RangeChanges::after_scan(accessor, prefix, deadline, visit).await?;
     while !parties.is_empty() {
         let changed = timeout_at(until, changes.next()).await;
         let (at, events) = changed.map_err(|_| Error::LeftEarly)??;

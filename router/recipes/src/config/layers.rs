@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::Record;
 use caucus_ring::Revision;
 use caucus_router::{Outcome, Reason};
@@ -99,27 +99,27 @@ pub struct EffectiveWatch {
 impl EffectiveWatch {
     /// Loads one snapshot of the layers, which must be prefixes, and starts watching after it.
     pub async fn open(
-        frontend: &Frontend,
+        accessor: &Accessor,
         layers: &[Path],
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<EffectiveWatch, caucus_router::Error> {
         let spans = Vec::from_iter(layers.iter().map(Path::read_span));
-        let (at, near) = freshness.revision_of(frontend, &spans, deadline).await?;
+        let (at, prefers_local) = freshness.revision_of(accessor, &spans, deadline).await?;
         let mut start = MirrorStart {
             revisions: at.0..=u64::MAX,
-            near,
+            prefers_local,
             bytes_max: LAYER_BYTES_MAX,
         };
-        let mut watch = EffectiveWatch::load(frontend, layers, &start, deadline).await?;
+        let mut watch = EffectiveWatch::load(accessor, layers, &start, deadline).await?;
         // A watcher of other layers can select a revision that a group without a quorum never reaches.
-        if near
+        if prefers_local
             && watch.revision > at
-            && watch.revision > freshness.revision_of(frontend, &spans, deadline).await?.0
+            && watch.revision > freshness.revision_of(accessor, &spans, deadline).await?.0
         {
             drop(watch);
             start.revisions = at.0..=at.0;
-            watch = EffectiveWatch::load(frontend, layers, &start, deadline).await?;
+            watch = EffectiveWatch::load(accessor, layers, &start, deadline).await?;
         }
         let aligned = timeout_at(deadline, watch.align()).await;
         aligned.map_err(|_| caucus_router::Error {
@@ -131,12 +131,12 @@ impl EffectiveWatch {
 
     /// Loads the layers. Their revisions can differ, because each layer shares its read with other watchers.
     async fn load(
-        frontend: &Frontend,
+        accessor: &Accessor,
         paths: &[Path],
         start: &MirrorStart,
         deadline: Instant,
     ) -> Result<EffectiveWatch, caucus_router::Error> {
-        let kind = match start.near {
+        let kind = match start.prefers_local {
             true => "config-layer-serializable",
             false => "config-layer",
         };
@@ -146,7 +146,7 @@ impl EffectiveWatch {
             id.extend_from_slice(&prefix);
             id.push(0);
             let mirror =
-                SharedMirror::open_at(frontend, kind, prefix, parse, start.clone(), deadline);
+                SharedMirror::open_at(accessor, kind, prefix, parse, start.clone(), deadline);
             layers.push(WatchedLayer {
                 path: path.clone(),
                 mirror: mirror.await?,
@@ -156,7 +156,7 @@ impl EffectiveWatch {
         Ok(EffectiveWatch {
             revision: newest.unwrap_or(Revision(0)),
             layers,
-            work: SharedWork::join(frontend, "config-effective", (id.into(), Bytes::new())),
+            work: SharedWork::join(accessor, "config-effective", (id.into(), Bytes::new())),
             requested: Revision(0),
             digest: 0,
         })

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{ExecutedTxn, Frontend};
+use caucus_access::{Accessor, ExecutedTxn};
 use caucus_api::limits::TXN_OPERATIONS_MAX;
 use caucus_api::shard::range_read::Order;
 use caucus_api::shard::{Put, RangeRead, Record, Span};
@@ -166,7 +166,7 @@ fn published_before(
         };
         if !name.matches(request.fingerprint) {
             return Err(Error::Store(caucus_router::Error {
-                reason: caucus_router::Reason::NameTaken,
+                reason: caucus_router::Reason::IdempotencyKeyReused,
                 outcome: caucus_router::Outcome::NotApplied,
             }));
         }
@@ -181,7 +181,7 @@ fn published_before(
 
 /// Publishes the changes, at most once per idempotency key.
 pub async fn publish(
-    frontend: &Frontend,
+    accessor: &Accessor,
     publication: &Publication,
     name: Option<IdempotencyKey>,
     deadline: Instant,
@@ -192,7 +192,7 @@ pub async fn publish(
         // A schema for all layers is validated against the whole namespace, which it latches exclusively.
         compared.push((path.root().newest(), LatchMode::Shared));
     }
-    let mut update = frontend.update_of_all(written, compared, deadline);
+    let mut update = accessor.update_of_all(written, compared, deadline);
     let mut validated = Schemas::default();
     while update.next_attempt().await {
         let mut known = read_state(update.reader(), publication, name, deadline).await?;
@@ -208,20 +208,20 @@ pub async fn publish(
         read_highest(update.reader(), publication, &mut known.paths, deadline).await?;
         if validated != known.schemas {
             let values = new_values(publication, &known);
-            known.schemas.validate(frontend, &values, deadline).await?;
+            known.schemas.validate(accessor, &values, deadline).await?;
             validated = known.schemas.clone();
         }
         let origin = VersionOrigin {
             publication,
-            user: frontend.user_name(),
-            time_ms: (frontend.options().unix_ms)(),
+            user: accessor.user_name(),
+            time_ms: (accessor.options().unix_ms)(),
         };
         let steps = write(&origin, name, &known);
         // A deletion adds a version, but only once per value.
         let mut edits = publication.edits.iter();
         let writer = match edits.all(|(_, edit, _)| matches!(edit, Edit::Delete)) {
-            true => frontend.exempt_from_quotas(),
-            false => frontend.clone(),
+            true => accessor.exempt_from_quotas(),
+            false => accessor.clone(),
         };
         let done = writer
             .execute_with_system_reads(steps, known.schemas.if_unchanged(), deadline)
@@ -260,7 +260,7 @@ fn trim_limits(publication: &Publication) -> (u64, u64) {
 }
 
 async fn read_state(
-    frontend: &Frontend,
+    accessor: &Accessor,
     publication: &Publication,
     name: Option<IdempotencyKey>,
     deadline: Instant,
@@ -304,7 +304,7 @@ async fn read_state(
     }
     let schemas = Schemas::of(publication.edits.iter().map(|(path, ..)| path));
     // A publisher's role may predate schemas, so it needs no permission on their keys.
-    let mut done = frontend
+    let mut done = accessor
         .execute_with_system_reads(steps, schemas.reads(), deadline)
         .await?;
     let count = publication.edits.len();
@@ -328,7 +328,7 @@ async fn read_state(
 /// Finds the highest version of each path. An import can rewind the latest version's metadata, but deletes no version.
 /// This is a second read, because a descending read scans its whole span, and so must start at the latest version.
 async fn read_highest(
-    frontend: &Frontend,
+    accessor: &Accessor,
     publication: &Publication,
     paths: &mut [PathState],
     deadline: Instant,
@@ -346,7 +346,7 @@ async fn read_highest(
             ..RangeRead::default()
         });
     }
-    let mut done = frontend.execute(steps, None, deadline).await?;
+    let mut done = accessor.execute(steps, None, deadline).await?;
     for (at, before) in paths.iter_mut().enumerate() {
         let last = done.ranged(at).items.pop();
         let retained = last.and_then(|item| version_of_key(&item.key));
@@ -545,11 +545,11 @@ fn write_path(
 
 /// Sets the retention policy of a namespace.
 pub async fn set_policy(
-    frontend: &Frontend,
+    accessor: &Accessor,
     namespace: &str,
     policy: &VersionPolicy,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let steps = TxnBuilder::new().put(&read::policy_key(namespace), encode(policy, 0));
-    Ok(frontend.execute(steps, None, deadline).await?.revision)
+    Ok(accessor.execute(steps, None, deadline).await?.revision)
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::{Item, Record};
 use caucus_api::txn::below;
@@ -81,13 +81,13 @@ pub(super) fn missing(path: &Path, version: u64, newest: Option<&Meta>) -> Error
 
 /// Reads a value, if the path has one.
 pub async fn get(
-    frontend: &Frontend,
+    accessor: &Accessor,
     path: &Path,
     point: ReadPoint,
     deadline: Instant,
 ) -> Result<(Option<ConfigEntry>, Revision), Error> {
     let keys = [path.value(), path.newest()];
-    let ([record, newest], revision) = point.records(frontend, &keys, deadline).await?;
+    let ([record, newest], revision) = point.records(accessor, &keys, deadline).await?;
     let entry = record.map(|record| ConfigEntry {
         path: path.clone(),
         record,
@@ -98,7 +98,7 @@ pub async fn get(
 
 /// Reads a version.
 pub async fn version(
-    frontend: &Frontend,
+    accessor: &Accessor,
     path: &Path,
     version: u64,
     point: ReadPoint,
@@ -109,7 +109,7 @@ pub async fn version(
         path.version("m/", version),
         path.newest(),
     ];
-    let ([record, meta, newest], revision) = point.records(frontend, &keys, deadline).await?;
+    let ([record, meta, newest], revision) = point.records(accessor, &keys, deadline).await?;
     let meta = Meta::of_version(meta.as_ref(), record.as_ref())?;
     let newest = Meta::read(newest.as_ref())?;
     let found = ConfigVersion {
@@ -121,7 +121,7 @@ pub async fn version(
 
 /// Returns the versions below `before` (0 for all), newest first, and whether there are more.
 pub async fn history(
-    frontend: &Frontend,
+    accessor: &Accessor,
     path: &Path,
     before: u64,
     limit: usize,
@@ -129,7 +129,7 @@ pub async fn history(
     deadline: Instant,
 ) -> Result<(Vec<Meta>, bool, Revision), Error> {
     let read = |at: Listing| async move {
-        let (newest, revision) = record_at(frontend, &path.newest(), &at, deadline).await?;
+        let (newest, revision) = record_at(accessor, &path.newest(), &at, deadline).await?;
         let Some(newest) = Meta::read(newest.as_ref())? else {
             return Ok(None);
         };
@@ -140,11 +140,11 @@ pub async fn history(
         // Retained versions are normally contiguous, so the start of the page can be computed.
         let oldest = newest.oldest.min(end);
         let start = oldest.max(end.saturating_sub(limit as u64));
-        let mut records = last_versions(frontend, path, start..end, limit, &at, deadline).await?;
+        let mut records = last_versions(accessor, path, start..end, limit, &at, deadline).await?;
         let mut more = start > oldest;
         // An import of old versions can leave a gap.
         if more && records.len() < limit {
-            records = last_versions(frontend, path, oldest..end, limit + 1, &at, deadline).await?;
+            records = last_versions(accessor, path, oldest..end, limit + 1, &at, deadline).await?;
             more = records.len() > limit;
         }
         let versions = records.iter().rev().take(limit);
@@ -153,13 +153,13 @@ pub async fn history(
         Ok(Some((versions, more, revision)))
     };
     let spans = [path.read_span(), below(&path.versions("m/"))];
-    let found = point.read(frontend, &spans, deadline, read).await?;
+    let found = point.read(accessor, &spans, deadline, read).await?;
     found.ok_or_else(|| Error::NotFound(path.to_string()))
 }
 
 /// Returns the metadata of the last `count` retained versions in a range, oldest first.
 async fn last_versions(
-    frontend: &Frontend,
+    accessor: &Accessor,
     path: &Path,
     versions: Range<u64>,
     count: usize,
@@ -182,40 +182,40 @@ async fn last_versions(
             records.pop_front();
         }
     };
-    frontend.scan(listing, deadline, push).await?;
+    accessor.scan(listing, deadline, push).await?;
     Ok(records)
 }
 
 /// Returns the retention policy of a namespace.
 pub async fn policy(
-    frontend: &Frontend,
+    accessor: &Accessor,
     namespace: &str,
     point: ReadPoint,
     deadline: Instant,
 ) -> Result<(VersionPolicy, Revision), Error> {
     let keys = [policy_key(namespace)];
-    let ([record], revision) = point.records(frontend, &keys, deadline).await?;
+    let ([record], revision) = point.records(accessor, &keys, deadline).await?;
     Ok((VersionPolicy::read(record.as_ref())?, revision))
 }
 
 /// Lists the values under a prefix in ascending order, starting after `after`, or the single value of a path. A page
 /// has up to `limit` values, and fewer if they are large.
 pub async fn list(
-    frontend: &Frontend,
+    accessor: &Accessor,
     prefix: &Path,
     after: Option<&Path>,
     limit: usize,
     point: ReadPoint,
     deadline: Instant,
 ) -> Result<Listed, caucus_router::Error> {
-    let read = |at| list_with_cost(frontend, prefix, after, limit, at, deadline);
+    let read = |at| list_with_cost(accessor, prefix, after, limit, at, deadline);
     let spans = [prefix.read_span()];
-    Ok(point.read(frontend, &spans, deadline, read).await?.0)
+    Ok(point.read(accessor, &spans, deadline, read).await?.0)
 }
 
 /// Like [`list`], at a pinned revision.
 pub(super) async fn list_pinned(
-    frontend: &Frontend,
+    accessor: &Accessor,
     prefix: &Path,
     after: Option<&Path>,
     limit: usize,
@@ -224,13 +224,13 @@ pub(super) async fn list_pinned(
 ) -> Result<Listed, caucus_router::Error> {
     let mut at = Listing::default();
     at.read_at(pin.clone());
-    let listed = list_with_cost(frontend, prefix, after, limit, at, deadline);
+    let listed = list_with_cost(accessor, prefix, after, limit, at, deadline);
     Ok(listed.await?.0)
 }
 
 /// Like [`list`], with the revision and the replicas of `at`. The function also returns the cost of the reads.
 pub(super) async fn list_with_cost(
-    frontend: &Frontend,
+    accessor: &Accessor,
     prefix: &Path,
     after: Option<&Path>,
     limit: usize,
@@ -249,7 +249,7 @@ pub(super) async fn list_with_cost(
     let mut entries: Vec<ConfigEntry> = Vec::new();
     let mut bytes = 0;
     loop {
-        let page = frontend.list(&listing, Revision(0), deadline).await?;
+        let page = accessor.list(&listing, Revision(0), deadline).await?;
         cost.returned += page.items.iter().map(Message::encoded_len).sum::<usize>();
         cost.scanned += page.scanned_bytes;
         for (key, record) in page
@@ -265,7 +265,7 @@ pub(super) async fn list_with_cost(
         match next {
             Some(next) if !cut && (bytes < LIST_BYTES_MAX || entries.len() < 2) => {
                 (listing.start, listing.revision) = (next, Some(page.revision));
-                (listing.pin).get_or_insert_with(|| frontend.pin(page.revision));
+                (listing.pin).get_or_insert_with(|| accessor.pin(page.revision));
             }
             next => {
                 if next.is_some() && !cut {
@@ -303,15 +303,15 @@ fn push_record(entries: &mut Vec<ConfigEntry>, namespace: &str, key: &[u8], reco
 
 /// Merges layers at one revision. For each name, the value in the last layer that has it wins.
 pub async fn effective(
-    frontend: &Frontend,
+    accessor: &Accessor,
     layers: &[Path],
     point: ReadPoint,
     deadline: Instant,
 ) -> Result<(BTreeMap<String, ConfigEntry>, Revision), Error> {
     let spans = Vec::from_iter(layers.iter().map(Path::read_span));
-    let merge = |at| merge_layers(frontend, layers, at, deadline);
+    let merge = |at| merge_layers(accessor, layers, at, deadline);
     point
-        .read_snapshot(frontend, &spans, deadline, merge)
+        .read_snapshot(accessor, &spans, deadline, merge)
         .await?
 }
 
@@ -328,7 +328,7 @@ pub(super) fn check_effective_size(entries: usize, bytes: usize) -> Result<(), E
 
 /// The inner result fails if the configuration exceeds its limits.
 async fn merge_layers(
-    frontend: &Frontend,
+    accessor: &Accessor,
     layers: &[Path],
     at: Listing,
     deadline: Instant,
@@ -339,7 +339,7 @@ async fn merge_layers(
         let mut after: Option<Path> = None;
         loop {
             let (from, limit) = (after.as_ref(), EFFECTIVE_MAX);
-            let listed = list_with_cost(frontend, layer, from, limit, at.clone(), deadline);
+            let listed = list_with_cost(accessor, layer, from, limit, at.clone(), deadline);
             let (listed, _) = listed.await?;
             after = listed.entries.last().map(|entry| entry.path.clone());
             for entry in listed.entries {

@@ -1,6 +1,6 @@
 //! Finds paths without reading their values.
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_ring::Revision;
 use caucus_router::{Error, Listing};
@@ -26,7 +26,7 @@ pub struct FoundPaths {
 /// Returns up to `limit` paths under a prefix that follow `after` and contain `text`, ignoring case. A search examines
 /// one page of keys, so its result can be empty although more paths follow.
 pub async fn search(
-    frontend: &Frontend,
+    accessor: &Accessor,
     prefix: &Path,
     text: &str,
     (after, limit): (Option<&Path>, usize),
@@ -47,14 +47,14 @@ pub async fn search(
             keys_only: true,
             ..at
         };
-        read_matches(frontend, prefix, listing, (&text, limit), deadline)
+        read_matches(accessor, prefix, listing, (&text, limit), deadline)
     };
     let spans = [prefix.read_span()];
-    point.read(frontend, &spans, deadline, read).await
+    point.read(accessor, &spans, deadline, read).await
 }
 
 async fn read_matches(
-    frontend: &Frontend,
+    accessor: &Accessor,
     prefix: &Path,
     mut listing: Listing,
     (text, limit): (&str, usize),
@@ -62,7 +62,7 @@ async fn read_matches(
 ) -> Result<FoundPaths, Error> {
     let (mut paths, mut examined) = (Vec::new(), None);
     loop {
-        let page = frontend.list(&listing, Revision(0), deadline).await?;
+        let page = accessor.list(&listing, Revision(0), deadline).await?;
         let mut has_more = page.next.is_some();
         for item in &page.items {
             let Some((path, is_meta)) = Path::of_key(prefix.namespace(), &item.key) else {
@@ -98,14 +98,14 @@ async fn read_matches(
 
 /// Whether a path has no value although values exist under it, as far as the principal may see.
 pub async fn is_only_prefix(
-    frontend: &Frontend,
+    accessor: &Accessor,
     path: &Path,
     point: ReadPoint,
     deadline: Instant,
 ) -> Result<bool, Error> {
     let prefix = path.clone().as_prefix();
     // A denied read would be audited.
-    if !path.is_value() || !frontend.may_see_key(&prefix.value()) {
+    if !path.is_value() || !accessor.may_see_key(&prefix.value()) {
         return Ok(false);
     }
     let read = |at: Listing| async move {
@@ -113,14 +113,14 @@ pub async fn is_only_prefix(
             keys_only: true,
             ..at
         };
-        record_at(frontend, &path.value(), &at, deadline).await
+        record_at(accessor, &path.value(), &at, deadline).await
     };
     let spans = [path.read_span()];
-    let (record, _) = point.read(frontend, &spans, deadline, read).await?;
+    let (record, _) = point.read(accessor, &spans, deadline, read).await?;
     if record.is_some() {
         return Ok(false);
     }
     let page = (None, PREFIX_PATHS_MAX);
-    let found = search(frontend, &prefix, "", page, point, deadline).await?;
+    let found = search(accessor, &prefix, "", page, point, deadline).await?;
     Ok(!found.paths.is_empty())
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_access::{Frontend, ProgressTimer};
+use caucus_access::{Accessor, ProgressTimer};
 use caucus_api::shard::Record;
 use caucus_ring::Revision;
 use caucus_router::{HistoryPin, Listing};
@@ -43,52 +43,52 @@ pub struct ConfigWatch {
     /// Keeps the revision of a snapshot readable between its pages.
     pin: Option<HistoryPin>,
     /// Whether the nearby replicas serve the snapshot.
-    near: bool,
+    prefers_local: bool,
 }
 
 impl ConfigWatch {
     /// Starts watching after a revision.
     pub async fn open(
-        frontend: &Frontend,
+        accessor: &Accessor,
         path: &Path,
         after: Revision,
         deadline: Instant,
     ) -> Result<ConfigWatch, caucus_router::Error> {
         Ok(ConfigWatch {
             path: path.clone(),
-            changes: RangeChanges::open(frontend, path.span(), after, deadline).await?,
-            work: SharedWork::join(frontend, KIND, path.span()),
+            changes: RangeChanges::open(accessor, path.span(), after, deadline).await?,
+            work: SharedWork::join(accessor, KIND, path.span()),
             progress: ProgressTimer::default(),
             revision: after,
             pin: None,
-            near: false,
+            prefers_local: false,
         })
     }
 
     /// Starts watching at the revision of a new snapshot. Changes need a quorum, even if the snapshot is serializable.
     pub async fn open_for_snapshot(
-        frontend: &Frontend,
+        accessor: &Accessor,
         path: &Path,
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<ConfigWatch, caucus_router::Error> {
         let spans = [path.read_span()];
-        let (at, near) = freshness.revision_of(frontend, &spans, deadline).await?;
-        let mut watch = ConfigWatch::open(frontend, path, at, deadline).await?;
-        if near {
-            watch.work = SharedWork::join(frontend, SERIALIZABLE_KIND, path.span());
-            watch.near = true;
+        let (at, prefers_local) = freshness.revision_of(accessor, &spans, deadline).await?;
+        let mut watch = ConfigWatch::open(accessor, path, at, deadline).await?;
+        if prefers_local {
+            watch.work = SharedWork::join(accessor, SERIALIZABLE_KIND, path.span());
+            watch.prefers_local = true;
         }
         Ok(watch)
     }
 
     /// Starts again at the latest granted revision.
     pub async fn restart(&mut self, deadline: Instant) -> Result<(), caucus_router::Error> {
-        let frontend = &self.work.frontend;
-        let at = frontend.granted(deadline).await?;
-        self.changes = RangeChanges::open(frontend, self.path.span(), at, deadline).await?;
-        self.work = SharedWork::join(frontend, KIND, self.path.span());
-        (self.revision, self.pin, self.near) = (at, None, false);
+        let accessor = &self.work.accessor;
+        let at = accessor.granted(deadline).await?;
+        self.changes = RangeChanges::open(accessor, self.path.span(), at, deadline).await?;
+        self.work = SharedWork::join(accessor, KIND, self.path.span());
+        (self.revision, self.pin, self.prefers_local) = (at, None, false);
         Ok(())
     }
 
@@ -99,17 +99,17 @@ impl ConfigWatch {
         after: Option<&Path>,
         deadline: Instant,
     ) -> Result<Arc<Listed>, caucus_router::Error> {
-        let (path, at, near) = (&self.path, self.revision.0, self.near);
+        let (path, at, prefers_local) = (&self.path, self.revision.0, self.prefers_local);
         let revisions = at..=if after.is_some() { at } else { u64::MAX };
-        let load = |frontend: Frontend, revision: Revision| async move {
-            let (frontend, pin) = (&frontend, frontend.pin(revision));
+        let load = |accessor: Accessor, revision: Revision| async move {
+            let (accessor, pin) = (&accessor, accessor.pin(revision));
             let read = move |pin: HistoryPin| {
                 // After a compaction, the first page moves to a revision that the nearby replicas may lack.
-                let near = near && pin.revision() == revision;
-                read_page(frontend, path, after, (pin, near), deadline)
+                let prefers_local = prefers_local && pin.revision() == revision;
+                read_page(accessor, path, after, (pin, prefers_local), deadline)
             };
             match after {
-                None => frontend.read_pinned(pin, deadline, read).await,
+                None => accessor.read_pinned(pin, deadline, read).await,
                 Some(_) => read(pin).await,
             }
         };
@@ -120,7 +120,7 @@ impl ConfigWatch {
         self.revision = listed.revision;
         // A new pin for each page would never reach the maximum age.
         let held = (self.pin.take()).filter(|pin| pin.revision() == listed.revision);
-        let new = || self.work.frontend.pin(listed.revision);
+        let new = || self.work.accessor.pin(listed.revision);
         self.pin = (listed.more).then(|| held.unwrap_or_else(new));
         Ok(listed)
     }
@@ -144,7 +144,7 @@ impl ConfigWatch {
             let (revision, events) = tokio::select! {
                 biased;
                 changes = self.changes.next() => changes?,
-                granted = self.progress.next(&self.work.frontend) => {
+                granted = self.progress.next(&self.work.accessor) => {
                     self.changes.reach(granted);
                     continue;
                 }
@@ -168,19 +168,19 @@ impl ConfigWatch {
 }
 
 async fn read_page(
-    frontend: &Frontend,
+    accessor: &Accessor,
     path: &Path,
     after: Option<&Path>,
-    (pin, near): (HistoryPin, bool),
+    (pin, prefers_local): (HistoryPin, bool),
     deadline: Instant,
 ) -> Result<SharedRead<Listed>, caucus_router::Error> {
     let revision = pin.revision();
     let mut at = Listing {
-        near,
+        prefers_local,
         ..Listing::default()
     };
     at.read_at(pin);
-    let listed = list_with_cost(frontend, path, after, PAGE_VALUES_MAX, at, deadline);
+    let listed = list_with_cost(accessor, path, after, PAGE_VALUES_MAX, at, deadline);
     let (listed, cost) = listed.await?;
     Ok(SharedRead {
         value: Arc::new(Listed { revision, ..listed }),

@@ -13,7 +13,7 @@
 //! each sequence first adds the increase to the value. Counters that are not used as sequences keep their values.
 
 use bytes::Bytes;
-use caucus_access::{ExecutedTxn, Frontend};
+use caucus_access::{Accessor, ExecutedTxn};
 use caucus_api::ProblemKind;
 use caucus_api::limits::NUMBER_TYPE;
 use caucus_api::shard::{Condition, Put, Record};
@@ -73,31 +73,31 @@ fn number_put(value: impl ToString) -> Put {
 
 /// Allocates `count` numbers of a sequence and returns the last of them.
 pub async fn allocate(
-    frontend: &Frontend,
+    accessor: &Accessor,
     counter: &str,
     count: i64,
     condition: Option<Condition>,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Count, Error> {
-    let offset = frontend.sequence_offset(deadline).await?;
+    let offset = accessor.sequence_offset(deadline).await?;
     if offset > 0 {
         let offset = i64::try_from(offset).map_err(|_| Error::Overflow)?;
-        Box::pin(apply_offset(frontend, counter, offset, deadline)).await?;
+        Box::pin(apply_offset(accessor, counter, offset, deadline)).await?;
     }
-    add(frontend, counter, count, condition, name, deadline).await
+    add(accessor, counter, count, condition, name, deadline).await
 }
 
 /// Advances a sequence by the part of the offset that its value does not include yet.
 async fn apply_offset(
-    frontend: &Frontend,
+    accessor: &Accessor,
     counter: &str,
     offset: i64,
     deadline: Instant,
 ) -> Result<(), Error> {
     let marker = offset_key(counter);
     loop {
-        let read = frontend.get(marker.clone(), false, Revision(0), deadline);
+        let read = accessor.get(marker.clone(), false, Revision(0), deadline);
         let record = read.await?.record.unwrap_or_default();
         let increase = offset.saturating_sub(number(&record)?);
         if increase <= 0 {
@@ -106,7 +106,7 @@ async fn apply_offset(
         let steps = TxnBuilder::new().if_changed(&marker, record.mod_revision);
         let steps = steps.add(&key(counter), increase);
         let steps = steps.put(&marker, number_put(offset));
-        check(&frontend.execute(steps, None, deadline).await?)?;
+        check(&accessor.execute(steps, None, deadline).await?)?;
     }
 }
 
@@ -122,8 +122,8 @@ fn check(done: &ExecutedTxn) -> Result<(), Error> {
 }
 
 /// Reads a counter.
-pub async fn read(frontend: &Frontend, name: &str, deadline: Instant) -> Result<Count, Error> {
-    let read = frontend
+pub async fn read(accessor: &Accessor, name: &str, deadline: Instant) -> Result<Count, Error> {
+    let read = accessor
         .get(key(name), false, Revision(0), deadline)
         .await?;
     let record = read.record.unwrap_or_default();
@@ -136,7 +136,7 @@ pub async fn read(frontend: &Frontend, name: &str, deadline: Instant) -> Result<
 
 /// Adds to a counter and returns the new value.
 pub async fn add(
-    frontend: &Frontend,
+    accessor: &Accessor,
     counter: &str,
     number: i64,
     condition: Option<Condition>,
@@ -145,7 +145,7 @@ pub async fn add(
 ) -> Result<Count, Error> {
     let steps = TxnBuilder::new().add(&key(counter), number);
     let steps = steps.provided(&key(counter), condition);
-    let mut done = frontend.execute(steps, name, deadline).await?;
+    let mut done = accessor.execute(steps, name, deadline).await?;
     check(&done)?;
     let record = done.changed(0).record.unwrap_or_default();
     Ok(Count {
@@ -157,7 +157,7 @@ pub async fn add(
 
 /// Sets a counter.
 pub async fn set(
-    frontend: &Frontend,
+    accessor: &Accessor,
     counter: &str,
     value: i64,
     condition: Option<Condition>,
@@ -165,13 +165,13 @@ pub async fn set(
     deadline: Instant,
 ) -> Result<Count, Error> {
     let mut steps = TxnBuilder::new().put(&key(counter), number_put(value));
-    let offset = frontend.sequence_offset(deadline).await?;
+    let offset = accessor.sequence_offset(deadline).await?;
     if offset > 0 {
         // A sequence continues exactly from an explicit value.
         steps = steps.put(&offset_key(counter), number_put(offset));
     }
     let steps = steps.provided(&key(counter), condition);
-    let done = frontend.execute(steps, name, deadline).await?;
+    let done = accessor.execute(steps, name, deadline).await?;
     check(&done)?;
     Ok(Count {
         value,
@@ -182,18 +182,18 @@ pub async fn set(
 
 /// Deletes a counter, which resets it to 0.
 pub async fn remove(
-    frontend: &Frontend,
+    accessor: &Accessor,
     counter: &str,
     condition: Option<Condition>,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let mut steps = TxnBuilder::new().remove(&key(counter));
-    if frontend.sequence_offset(deadline).await? > 0 {
+    if accessor.sequence_offset(deadline).await? > 0 {
         steps = steps.remove(&offset_key(counter));
     }
     let steps = steps.provided(&key(counter), condition);
-    let done = frontend.execute(steps, name, deadline).await?;
+    let done = accessor.execute(steps, name, deadline).await?;
     check(&done)?;
     Ok(done.store)
 }

@@ -10,7 +10,7 @@ pub use self::observe::Observer;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::{Put, Record};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
@@ -77,7 +77,7 @@ pub fn queue(election: &str) -> WaitQueue {
 
 /// Becomes a candidate and waits for leadership. Retries with the same idempotency key campaign only once.
 pub async fn campaign(
-    frontend: &Frontend,
+    accessor: &Accessor,
     election: &str,
     candidacy: &Candidacy,
     name: Option<IdempotencyKey>,
@@ -87,7 +87,7 @@ pub async fn campaign(
     let queue = queue(election);
     let lease = match candidacy.lease {
         Some(lease) => lease,
-        None => frontend.draw_for_key(&queue.prefix, name, deadline).await?,
+        None => accessor.draw_for_key(&queue.prefix, name, deadline).await?,
     };
     let entry = QueueEntry {
         key: queue.key(lease, candidacy.lease.is_none()),
@@ -100,14 +100,14 @@ pub async fn campaign(
         grant_s: candidacy.lease.is_none().then_some(candidacy.ttl_s),
     };
     let at_once = until.is_some_and(|until| until <= Instant::now());
-    let entered = QueueAttempt::enter(frontend, &queue, entry, at_once, name, deadline);
+    let entered = QueueAttempt::enter(accessor, &queue, entry, at_once, name, deadline);
     let (attempt, seen) = entered.await?;
     Ok(attempt.wait(seen, until).await?)
 }
 
 /// Updates the leader's value.
 pub async fn proclaim(
-    frontend: &Frontend,
+    accessor: &Accessor,
     election: &str,
     (key, token): (&Bytes, u64),
     put: Put,
@@ -116,7 +116,7 @@ pub async fn proclaim(
 ) -> Result<Revision, Error> {
     let queue = queue(election);
     queue.lease(key).ok_or(Error::NotLeader)?;
-    let leader = leader(frontend, &queue, deadline).await?;
+    let leader = leader(accessor, &queue, deadline).await?;
     // A leader stays the leader as long as its key exists.
     let leads = leader
         .0
@@ -127,7 +127,7 @@ pub async fn proclaim(
     let steps = TxnBuilder::new()
         .if_created(key, token)
         .put_under_same_lease(key, put);
-    let done = frontend.execute(steps, name, deadline).await?;
+    let done = accessor.execute(steps, name, deadline).await?;
     match done.held && done.problem.is_none() {
         true => Ok(done.revision),
         false => Err(Error::NotLeader),
@@ -136,7 +136,7 @@ pub async fn proclaim(
 
 /// Gives up leadership or a candidacy.
 pub async fn resign(
-    frontend: &Frontend,
+    accessor: &Accessor,
     election: &str,
     (key, token): (&Bytes, u64),
     name: Option<IdempotencyKey>,
@@ -144,36 +144,36 @@ pub async fn resign(
 ) -> Result<Revision, Error> {
     let (lease, own) = queue(election).lease(key).ok_or(Error::NotLeader)?;
     let own = own.then_some(lease);
-    let given = release_entry(frontend, key, token, own, name, deadline).await?;
+    let given = release_entry(accessor, key, token, own, name, deadline).await?;
     given.ok_or(Error::NotLeader)
 }
 
 /// Returns all candidates, leader first, with the revision of the read.
 pub async fn show(
-    frontend: &Frontend,
+    accessor: &Accessor,
     election: &str,
     deadline: Instant,
 ) -> Result<(Vec<ElectionCandidate>, Revision), Error> {
-    Ok(first(frontend, &queue(election), 0, deadline).await?)
+    Ok(first(accessor, &queue(election), 0, deadline).await?)
 }
 
 /// Returns the current leader, if any.
 pub async fn leader(
-    frontend: &Frontend,
+    accessor: &Accessor,
     queue: &WaitQueue,
     deadline: Instant,
 ) -> Result<(Option<ElectionCandidate>, Revision), caucus_router::Error> {
-    let (first, revision) = first(frontend, queue, 1, deadline).await?;
+    let (first, revision) = first(accessor, queue, 1, deadline).await?;
     Ok((first.into_iter().next(), revision))
 }
 
 async fn first(
-    frontend: &Frontend,
+    accessor: &Accessor,
     queue: &WaitQueue,
     limit: u64,
     deadline: Instant,
 ) -> Result<(Vec<ElectionCandidate>, Revision), caucus_router::Error> {
-    let (items, revision) = read_in_order(frontend, &queue.prefix, limit, deadline).await?;
+    let (items, revision) = read_in_order(accessor, &queue.prefix, limit, deadline).await?;
     let leaders = items.into_iter().filter_map(|item| {
         let record = item.record?;
         Some(ElectionCandidate {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::Record;
 use caucus_ring::Revision;
 use caucus_router::Error;
@@ -23,13 +23,13 @@ pub struct Observer {
 impl Observer {
     /// Observes the election whose candidates are in a queue.
     pub async fn begin(
-        frontend: &Frontend,
+        accessor: &Accessor,
         queue: &WaitQueue,
         deadline: Instant,
     ) -> Result<Observer, Error> {
         let mirror =
-            SharedMirror::open(frontend, KIND, queue.prefix.clone(), parse, deadline).await?;
-        frontend.check_current(deadline).await?;
+            SharedMirror::open(accessor, KIND, queue.prefix.clone(), parse, deadline).await?;
+        accessor.check_current(deadline).await?;
         Ok(Observer {
             mirror,
             reported: (0, 0),

@@ -1,6 +1,6 @@
 //! Acquires a lock by joining its queue and waiting.
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::Item;
 use caucus_router::IdempotencyKey;
 use tokio::time::Instant;
@@ -12,7 +12,7 @@ use crate::stored::encode;
 
 /// Acquires a lock, waiting if necessary. Retries with the same idempotency key acquire it only once.
 pub async fn acquire(
-    frontend: &Frontend,
+    accessor: &Accessor,
     lock: &str,
     acquire_options: &AcquireOptions,
     name: Option<IdempotencyKey>,
@@ -22,7 +22,7 @@ pub async fn acquire(
     let queue = entry::queue(lock);
     let lease = match acquire_options.lease {
         Some(lease) => lease,
-        None => frontend.draw_for_key(&queue.prefix, name, deadline).await?,
+        None => accessor.draw_for_key(&queue.prefix, name, deadline).await?,
     };
     let stored = QueueEntry {
         kind: acquire_options.kind,
@@ -37,7 +37,7 @@ pub async fn acquire(
         grant_s: owns_lease.then_some(stored.ttl.saturating_add(stored.delay)),
     };
     let at_once = acquire_options.wait.is_zero();
-    let entered = QueueAttempt::enter(frontend, &queue, entry, at_once, name, deadline);
+    let entered = QueueAttempt::enter(accessor, &queue, entry, at_once, name, deadline);
     let (mut attempt, seen) = entered.await?;
     let mut conflict = conflicting_kind(&attempt.value, &seen.items, stored.kind);
     if conflict.is_none() {

@@ -1,7 +1,7 @@
 //! Lists the holders and waiters of a lock.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_ring::Revision;
 use tokio::time::Instant;
 
@@ -28,12 +28,12 @@ pub struct LockAttempt {
 
 /// Returns all attempts in order, with the revision of the read.
 pub async fn show(
-    frontend: &Frontend,
+    accessor: &Accessor,
     lock: &str,
     deadline: Instant,
 ) -> Result<(Vec<LockAttempt>, Revision), Error> {
     let queue = entry::queue(lock);
-    let (items, revision) = read_in_order(frontend, &queue.prefix, 0, deadline).await?;
+    let (items, revision) = read_in_order(accessor, &queue.prefix, 0, deadline).await?;
     // The holders are a prefix of the queue.
     let last_holder = QueueOrder::of(queue.share, &items).holders().last();
     let attempts = items.into_iter().filter_map(|item| {

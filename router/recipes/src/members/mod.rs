@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_access::{Frontend, LeaseSlot, Upkeep};
+use caucus_access::{Accessor, LeaseSlot, Upkeep};
 use caucus_api::ProblemKind;
 use caucus_api::shard::{Put, Record};
 use caucus_api::txn::TxnBuilder;
@@ -100,7 +100,7 @@ fn read(prefix_length: usize, key: &Bytes, record: &Record) -> Option<GroupMembe
 
 /// Joins a group, at most once per idempotency key.
 pub async fn join(
-    frontend: &Frontend,
+    accessor: &Accessor,
     group: &str,
     joining: &Joining,
     name: Option<IdempotencyKey>,
@@ -111,7 +111,7 @@ pub async fn join(
         Some(lease) => lease,
         None => {
             let place = directory(KIND, group);
-            frontend.draw_for_key(&place, name, deadline).await?
+            accessor.draw_for_key(&place, name, deadline).await?
         }
     };
     let id = joining.id.clone();
@@ -120,11 +120,11 @@ pub async fn join(
     let mut steps = TxnBuilder::new().if_created(&key, 0);
     let mut slot = LeaseSlot::default();
     if own {
-        slot = frontend.reserve_lease(Some(lease), deadline).await?;
+        slot = accessor.reserve_lease(Some(lease), deadline).await?;
         steps = steps.grant(lease, joining.ttl_s);
     }
     let steps = steps.put(&key, put(&joining.metadata, own, lease));
-    let done = frontend.execute(steps, name, deadline).await;
+    let done = accessor.execute(steps, name, deadline).await;
     match &done {
         Ok(done) => slot.finish((done.held && done.problem.is_none()).then_some(lease)),
         Err(error) if error.outcome == Outcome::NotApplied => slot.finish(None),
@@ -153,7 +153,7 @@ pub async fn join(
 
 /// Updates a member's metadata. If `joined` is set, the member must have joined at that revision.
 pub async fn change(
-    frontend: &Frontend,
+    accessor: &Accessor,
     group: &str,
     id: &str,
     joined: Option<u64>,
@@ -162,13 +162,13 @@ pub async fn change(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let key = key_in(KIND, group, &[id]);
-    let Some((record, own)) = find(frontend, &key, joined, deadline).await? else {
-        return executed_before(frontend, &key, joined, name, deadline).await;
+    let Some((record, own)) = find(accessor, &key, joined, deadline).await? else {
+        return executed_before(accessor, &key, joined, name, deadline).await;
     };
     let steps = TxnBuilder::new()
         .if_created(&key, record.create_revision)
         .put_under_same_lease(&key, put(metadata, own, 0));
-    let done = frontend.execute(steps, name, deadline).await?;
+    let done = accessor.execute(steps, name, deadline).await?;
     match done.held && done.problem.is_none() {
         true => Ok(done.revision),
         false => Err(Error::NotFound),
@@ -177,27 +177,27 @@ pub async fn change(
 
 /// Removes a member. `joined` is as for [`change`].
 pub async fn leave(
-    frontend: &Frontend,
+    accessor: &Accessor,
     group: &str,
     id: &str,
     joined: Option<u64>,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    let frontend = &frontend.for_upkeep(Upkeep::Release);
+    let accessor = &accessor.for_upkeep(Upkeep::Release);
     let key = key_in(KIND, group, &[id]);
-    let Some((record, own)) = find(frontend, &key, joined, deadline).await? else {
-        return executed_before(frontend, &key, joined, name, deadline).await;
+    let Some((record, own)) = find(accessor, &key, joined, deadline).await? else {
+        return executed_before(accessor, &key, joined, name, deadline).await;
     };
     let (created, own) = (record.create_revision, own.then_some(record.lease));
-    let given = release_entry(frontend, &key, created, own, name, deadline).await?;
+    let given = release_entry(accessor, &key, created, own, name, deadline).await?;
     given.ok_or(Error::NotFound)
 }
 
 /// Handles a retry for a member that no longer exists, and returns the revision at which the original request was
 /// executed. A deduplicated transaction is evaluated at its original revision, when the member still existed.
 async fn executed_before(
-    frontend: &Frontend,
+    accessor: &Accessor,
     key: &Bytes,
     joined: Option<u64>,
     name: Option<IdempotencyKey>,
@@ -206,12 +206,12 @@ async fn executed_before(
     if name.is_none() {
         return Err(Error::NotFound);
     }
-    let before = frontend.granted(deadline).await?;
+    let before = accessor.granted(deadline).await?;
     let steps = match joined {
         Some(joined) => TxnBuilder::new().if_created(key, joined),
         None => TxnBuilder::new().if_there(key),
     };
-    let (held, revision) = match frontend.execute(steps.read(key), name, deadline).await {
+    let (held, revision) = match accessor.execute(steps.read(key), name, deadline).await {
         Ok(done) => (done.held, done.revision),
         // The result of the read requires history, but the stored branch is sufficient.
         Err(error) => {
@@ -227,12 +227,12 @@ async fn executed_before(
 
 /// Returns the matching member's record and whether it owns its lease, or `None` if there is no such member.
 async fn find(
-    frontend: &Frontend,
+    accessor: &Accessor,
     key: &Bytes,
     joined: Option<u64>,
     deadline: Instant,
 ) -> Result<Option<(Record, bool)>, Error> {
-    let found = frontend
+    let found = accessor
         .get(key.clone(), false, Revision(0), deadline)
         .await?;
     let is_meant = |record: &Record| joined.is_none_or(|joined| joined == record.create_revision);
@@ -246,12 +246,12 @@ async fn find(
 
 /// Returns all members in join order, with the revision of the read.
 pub async fn list(
-    frontend: &Frontend,
+    accessor: &Accessor,
     group: &str,
     deadline: Instant,
 ) -> Result<(Vec<GroupMember>, Revision), Error> {
     let prefix = directory(KIND, group);
-    let (items, revision) = read_in_order(frontend, &prefix, 0, deadline).await?;
+    let (items, revision) = read_in_order(accessor, &prefix, 0, deadline).await?;
     let items = items.into_iter();
     let members = items.filter_map(|item| read(prefix.len(), &item.key, item.record.as_ref()?));
     Ok((members.collect(), revision))
@@ -276,13 +276,13 @@ pub enum MemberEvent {
 impl MemberWatch {
     /// Loads the current members and starts watching.
     pub async fn open(
-        frontend: &Frontend,
+        accessor: &Accessor,
         group: &str,
         deadline: Instant,
     ) -> Result<MemberWatch, caucus_router::Error> {
         let mirror =
-            SharedMirror::open(frontend, KIND, directory(KIND, group), read, deadline).await?;
-        frontend.check_current(deadline).await?;
+            SharedMirror::open(accessor, KIND, directory(KIND, group), read, deadline).await?;
+        accessor.check_current(deadline).await?;
         Ok(MemberWatch { mirror })
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::ProblemKind;
 use caucus_api::shard::{Put, RangeRead};
 use caucus_api::txn::TxnBuilder;
@@ -43,7 +43,7 @@ pub struct QueueEntry {
 /// is a [`Completion`] that owns the attempt.
 #[derive(Debug)]
 pub struct QueueAttempt {
-    frontend: Frontend,
+    accessor: Accessor,
     claim: EntryClaim,
     /// The entry's value. A pre-existing entry keeps its original value.
     pub value: Bytes,
@@ -99,7 +99,7 @@ impl Drop for QueueAttempt {
             if expects_retry {
                 sleep(RETRY_GRACE).await;
             }
-            let deadline = Instant::now() + claim.frontend.options().timeout;
+            let deadline = Instant::now() + claim.accessor.options().timeout;
             // A completion outlasts an overload. If it fails, the entry is removed when its lease expires.
             let removal = Completion::new(async move { claim.abandon(deadline).await });
             if let Err(error) = removal.await {
@@ -114,18 +114,18 @@ impl QueueAttempt {
     ///
     /// The snapshot of a long queue is only a sample. `at_once` means that the caller will not wait.
     pub async fn enter(
-        frontend: &Frontend,
+        accessor: &Accessor,
         queue: &WaitQueue,
         entry: QueueEntry,
         at_once: bool,
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<(QueueAttempt, QueueSnapshot), AttemptFailure> {
-        let sampler = QueueSampler::new(frontend, &queue.prefix);
+        let sampler = QueueSampler::new(accessor, &queue.prefix);
         let sample = sampler.own_read();
-        let (frontend, queue) = (frontend.clone(), queue.clone());
+        let (accessor, queue) = (accessor.clone(), queue.clone());
         let adding = async move {
-            QueueAttempt::add(&frontend, &queue, entry, sample, at_once, name, deadline).await
+            QueueAttempt::add(&accessor, &queue, entry, sample, at_once, name, deadline).await
         };
         let (mut attempt, mut seen, must_claim) = Completion::new(adding).await?;
         if must_claim {
@@ -153,7 +153,7 @@ impl QueueAttempt {
 
     /// Executes the transaction of [`enter`](Self::enter). Also returns whether the entry must still be claimed.
     async fn add(
-        frontend: &Frontend,
+        accessor: &Accessor,
         queue: &WaitQueue,
         entry: QueueEntry,
         sample: RangeRead,
@@ -164,7 +164,7 @@ impl QueueAttempt {
         let QueueEntry { key, put, grant_s } = entry;
         let lease = put.lease;
         let steps = enter_steps(&key, put, grant_s, sample, at_once);
-        let done = frontend.execute(steps, name, deadline);
+        let done = accessor.execute(steps, name, deadline);
         let mut done = done.await.map_err(no_lease)?;
         match done.problem.map(|problem| problem.kind()) {
             None => {}
@@ -186,9 +186,9 @@ impl QueueAttempt {
         let has_written = done.held || !at_once;
         let is_retry = done.may_be_replayed && !planted::is(planted::CANCELLED_RETRY_RELEASES);
         let mut attempt = QueueAttempt {
-            frontend: frontend.clone(),
+            accessor: accessor.clone(),
             claim: EntryClaim {
-                frontend: frontend.as_system(),
+                accessor: accessor.as_system(),
                 queue: queue.clone(),
                 key,
                 created: mine.create_revision,
@@ -239,7 +239,7 @@ impl QueueAttempt {
         steps: TxnBuilder,
         deadline: Instant,
     ) -> Result<QueueAttempt, AttemptFailure> {
-        let written = self.frontend.execute(steps, None, deadline).await;
+        let written = self.accessor.execute(steps, None, deadline).await;
         let written = written.map_err(after_write)?;
         if !written.held || written.problem.is_some() {
             return Err(self.lost().await);
@@ -329,7 +329,7 @@ impl QueueAttempt {
         until: Option<Instant>,
     ) -> Result<Revision, AttemptFailure> {
         let (queue, created) = (&self.claim.queue, self.claim.created);
-        let mut waiting = super::wait_in(&self.frontend, queue, created, seen);
+        let mut waiting = super::wait_in(&self.accessor, queue, created, seen);
         // The TTL is unknown until the first keepalive, so assume the shortest one.
         let mut due = Instant::now() + KEEP_ALIVE_MIN;
         let late = OptionFuture::from(until.map(sleep_until));
@@ -339,7 +339,7 @@ impl QueueAttempt {
                 turn = waiting.turn() => return match turn {
                     Some(QueueWaitResult::Holds) => {
                         self.alive().await?;
-                        Ok(self.frontend.highest())
+                        Ok(self.accessor.highest())
                     }
                     Some(QueueWaitResult::Gone) => Err(self.lost().await),
                     None => self.time_out(None).await,
@@ -379,7 +379,7 @@ impl QueueAttempt {
     async fn lost(&mut self) -> AttemptFailure {
         let (claim, deadline) = (&self.claim, self.deadline());
         let (key, created) = (&claim.key, claim.created);
-        let removal = remove_lost(&claim.frontend, key, created, claim.own_lease, deadline);
+        let removal = remove_lost(&claim.accessor, key, created, claim.own_lease, deadline);
         if let Err(error) = removal.await {
             return after_write(error).into();
         }
@@ -389,7 +389,7 @@ impl QueueAttempt {
 
     /// Verifies and renews the attempt's lease, and returns its TTL.
     async fn alive(&mut self) -> Result<Duration, AttemptFailure> {
-        match self.frontend.keep_alive(self.lease, self.deadline()).await {
+        match self.accessor.keep_alive(self.lease, self.deadline()).await {
             Ok(ttl) => Ok(ttl),
             Err(LeaseError::NotFound | LeaseError::Exists) => Err(self.lost().await),
             Err(LeaseError::Store(error)) => Err(after_write(error).into()),
@@ -397,7 +397,7 @@ impl QueueAttempt {
     }
 
     fn deadline(&self) -> Instant {
-        Instant::now() + self.frontend.options().timeout
+        Instant::now() + self.accessor.options().timeout
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::Item;
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
@@ -57,7 +57,7 @@ pub(super) enum Command {
 }
 
 pub(super) struct QueueFollower {
-    frontend: Frontend,
+    accessor: Accessor,
     queue: WaitQueue,
     commands: mpsc::UnboundedReceiver<Command>,
     line: QueueOrder,
@@ -74,13 +74,13 @@ pub(super) struct QueueFollower {
 
 impl QueueFollower {
     pub(super) fn new(
-        frontend: Frontend,
+        accessor: Accessor,
         queue: WaitQueue,
         seen: Option<QueueSnapshot>,
         commands: mpsc::UnboundedReceiver<Command>,
     ) -> QueueFollower {
         QueueFollower {
-            frontend,
+            accessor,
             commands,
             position: seen.as_ref().map_or(0, |seen| seen.revision.0),
             line: seen.map_or_else(
@@ -122,7 +122,7 @@ impl QueueFollower {
     /// Watches the queue until the follower is unused. Returns `false` if the watch fails to open or ends.
     async fn follow(&mut self) -> bool {
         let (range, after) = (prefix_range(&self.queue.prefix), Revision(self.position));
-        let opened = watch_after(&self.frontend, range, after, self.deadline());
+        let opened = watch_after(&self.accessor, range, after, self.deadline());
         let opened = opened
             .await
             .inspect_err(|error| BackgroundTask::LockQueue.retries(error));
@@ -133,7 +133,7 @@ impl QueueFollower {
             self.take_commands();
             self.notify_holders();
             self.notify_drained();
-            self.answer_queries();
+            self.respond_to_queries();
             let idle_until = self.last_command_at + IDLE_MAX;
             let is_useful = !self.queries.is_empty() || self.line.key_count() > SAMPLE_ENTRIES;
             let stays = self.has_waiters() || (is_useful && Instant::now() < idle_until);
@@ -171,7 +171,7 @@ impl QueueFollower {
         let mut line = QueueOrder::new(self.queue.share);
         let insert = |item: Item| _ = line.set(&item.key, item.record.as_ref());
         let deadline = self.deadline();
-        let revision = scan_prefix(&self.frontend, &self.queue.prefix, deadline, insert).await?;
+        let revision = scan_prefix(&self.accessor, &self.queue.prefix, deadline, insert).await?;
         (self.line, self.position) = (line, revision.0);
         let (line, position) = (&self.line, self.position);
         self.waiting.retain(|created, waits| {
@@ -238,7 +238,7 @@ impl QueueFollower {
         }
     }
 
-    fn answer_queries(&mut self) {
+    fn respond_to_queries(&mut self) {
         let revision = Revision(self.position);
         self.queries.retain(|query| match &query.reply {
             QueueQueryReply::Position(_, reply) => !reply.is_closed(),
@@ -259,7 +259,7 @@ impl QueueFollower {
 
     /// Deregisters the follower unless a command has just arrived. Returns whether the follower should stop.
     fn ends(&mut self) -> bool {
-        let mut followed = super::followed(&self.frontend);
+        let mut followed = super::followed(&self.accessor);
         if !self.commands.is_empty() {
             return false;
         }
@@ -268,7 +268,7 @@ impl QueueFollower {
     }
 
     fn deadline(&self) -> Instant {
-        Instant::now() + self.frontend.options().timeout
+        Instant::now() + self.accessor.options().timeout
     }
 }
 

@@ -24,7 +24,7 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::range_read::{Order, Target};
 use caucus_api::shard::{Item, RangeRead, Record};
 use caucus_api::txn::{TxnBuilder, below};
@@ -121,8 +121,8 @@ pub struct QueueSnapshot {
 #[derive(Debug, Default)]
 struct Queues(Mutex<HashMap<Bytes, mpsc::UnboundedSender<Command>>>);
 
-fn followed(frontend: &Frontend) -> MutexGuard<'_, HashMap<Bytes, mpsc::UnboundedSender<Command>>> {
-    let Queues(queues) = frontend.extension();
+fn followed(accessor: &Accessor) -> MutexGuard<'_, HashMap<Bytes, mpsc::UnboundedSender<Command>>> {
+    let Queues(queues) = accessor.extension();
     queues.lock().expect("the mutex is not poisoned")
 }
 
@@ -151,7 +151,7 @@ impl<T> Drop for QueueWaiter<T> {
 
 /// Reads the first `limit` keys under a prefix (0 for all) in order of creation, with the revision of the read.
 pub(crate) async fn read_in_order(
-    frontend: &Frontend,
+    accessor: &Accessor,
     prefix: &Bytes,
     limit: u64,
     deadline: Instant,
@@ -163,21 +163,21 @@ pub(crate) async fn read_in_order(
         target: Target::Create as i32,
         ..RangeRead::default()
     });
-    let mut done = frontend.execute(steps, None, deadline).await?;
-    frontend.check_current(deadline).await?;
+    let mut done = accessor.execute(steps, None, deadline).await?;
+    accessor.check_current(deadline).await?;
     Ok((done.ranged(0).items, done.store))
 }
 
 /// Registers a waiter for the entry with this create revision. `seen` is an optional snapshot of the whole queue at or
 /// after that revision.
 fn wait_in(
-    frontend: &Frontend,
+    accessor: &Accessor,
     queue: &WaitQueue,
     created: u64,
     seen: Option<QueueSnapshot>,
 ) -> QueueWaiter {
     let (notify, receiver) = oneshot::channel();
-    let commands = send_to_follower(frontend, queue, seen, Command::Wait { created, notify });
+    let commands = send_to_follower(accessor, queue, seen, Command::Wait { created, notify });
     QueueWaiter {
         receiver,
         revision: created,
@@ -188,7 +188,7 @@ fn wait_in(
 /// Registers a waiter for the removal of all keys under a prefix that were created before `before`, a revision that
 /// changed the prefix. The result is a revision at which none of them remains.
 pub(crate) fn wait_until_drained(
-    frontend: &Frontend,
+    accessor: &Accessor,
     prefix: &Bytes,
     before: u64,
 ) -> QueueWaiter<Revision> {
@@ -197,7 +197,7 @@ pub(crate) fn wait_until_drained(
     QueueWaiter {
         receiver,
         revision: before,
-        commands: send_to_follower(frontend, &queue, None, command),
+        commands: send_to_follower(accessor, &queue, None, command),
     }
 }
 
@@ -212,19 +212,19 @@ fn exclusive_queue(prefix: &Bytes) -> WaitQueue {
 /// Returns an entry's position at or after the revision `modified`, which wrote the entry. Returns `None` if the follower
 /// is late or the entry is gone, and the caller must then read the queue.
 async fn followed_position(
-    frontend: &Frontend,
+    accessor: &Accessor,
     queue: &WaitQueue,
     (created, modified): (u64, u64),
     from: SearchFrom,
 ) -> Option<EntryPosition> {
     let (reply, position) = oneshot::channel();
     let reply = QueueQueryReply::Position(from, reply);
-    query_follower(frontend, queue, (created, modified), reply, position).await?
+    query_follower(accessor, queue, (created, modified), reply, position).await?
 }
 
 /// Sends a query to a queue's follower, and returns its response, or `None` if the follower is late.
 async fn query_follower<T>(
-    frontend: &Frontend,
+    accessor: &Accessor,
     queue: &WaitQueue,
     (created, modified): (u64, u64),
     reply: QueueQueryReply,
@@ -235,36 +235,36 @@ async fn query_follower<T>(
         modified,
         reply,
     };
-    send_to_follower(frontend, queue, None, Command::Query(query));
-    let wait = QUERY_WAIT_MAX.min(frontend.options().timeout / 4);
+    send_to_follower(accessor, queue, None, Command::Query(query));
+    let wait = QUERY_WAIT_MAX.min(accessor.options().timeout / 4);
     timeout(wait, response).await.ok()?.ok()
 }
 
 /// Like [`followed_position`], but returns only the number of earlier keys under a prefix.
 pub(crate) async fn followed_ahead(
-    frontend: &Frontend,
+    accessor: &Accessor,
     prefix: &Bytes,
     revisions: (u64, u64),
 ) -> Option<usize> {
     let queue = exclusive_queue(prefix);
-    let position = followed_position(frontend, &queue, revisions, SearchFrom::Front).await?;
+    let position = followed_position(accessor, &queue, revisions, SearchFrom::Front).await?;
     Some(position.ahead)
 }
 
 /// Sends a command to a queue's follower, which it starts if necessary, and returns the follower's channel.
 fn send_to_follower(
-    frontend: &Frontend,
+    accessor: &Accessor,
     queue: &WaitQueue,
     seen: Option<QueueSnapshot>,
     command: Command,
 ) -> mpsc::UnboundedSender<Command> {
-    let mut followed = followed(frontend);
+    let mut followed = followed(accessor);
     let known = followed.get(&queue.prefix).cloned();
     let commands = known.unwrap_or_else(|| {
         let (sender, commands) = mpsc::unbounded_channel();
         followed.insert(queue.prefix.clone(), sender.clone());
         // The follower is shared by all waiters, each of which was authorized to write to the queue.
-        let follower = QueueFollower::new(frontend.as_system(), queue.clone(), seen, commands);
+        let follower = QueueFollower::new(accessor.as_system(), queue.clone(), seen, commands);
         tokio::spawn(follower.run());
         sender
     });

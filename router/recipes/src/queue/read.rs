@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::{Item, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
@@ -53,27 +53,27 @@ pub(crate) fn read_sample(queue: &WaitQueue) -> TxnBuilder {
 
 /// Reads a queue for a client's request, with that client's permissions and limits.
 pub(crate) async fn read_current(
-    frontend: &Frontend,
+    accessor: &Accessor,
     queue: &WaitQueue,
     deadline: Instant,
 ) -> QueueRead {
     // The caller's own read authorizes the request, and counts toward the rate limit. A shared read would not count
     // toward a cost limit.
-    let limit = match frontend.has_cost_limit() {
+    let limit = match accessor.has_cost_limit() {
         true => 0,
         false => SAMPLE_ENTRIES,
     };
-    let current = match read_if_within(frontend, queue, limit, deadline).await? {
+    let current = match read_if_within(accessor, queue, limit, deadline).await? {
         Some(current) => current,
-        None => read_shared(&frontend.as_system(), queue, deadline).await?,
+        None => read_shared(&accessor.as_system(), queue, deadline).await?,
     };
-    frontend.check_current(deadline).await?;
+    accessor.check_current(deadline).await?;
     Ok(current)
 }
 
 /// Reads a queue with a system handle, together with the router's other requests.
 pub(super) async fn read_shared(
-    system: &Frontend,
+    system: &Accessor,
     queue: &WaitQueue,
     deadline: Instant,
 ) -> QueueRead {
@@ -94,13 +94,13 @@ pub(super) async fn read_shared(
 
 /// Reads up to `limit` entries (0 for all). Returns `None` if the queue has more.
 async fn read_if_within(
-    frontend: &Frontend,
+    accessor: &Accessor,
     queue: &WaitQueue,
     limit: usize,
     deadline: Instant,
 ) -> Result<Option<Arc<CurrentQueue>>, Error> {
     let steps = entry_reads(queue, limit);
-    let mut done = frontend.execute(steps, None, deadline).await?.possible()?;
+    let mut done = accessor.execute(steps, None, deadline).await?.possible()?;
     let entries = done.ranged(0);
     if entries.more {
         return Ok(None);

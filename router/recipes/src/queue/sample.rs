@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::MutexGuard;
 
 use bytes::Bytes;
-use caucus_access::{AuthAction, Frontend};
+use caucus_access::{Accessor, AuthAction};
 use caucus_api::shard::{Item, RangeRead};
 use caucus_api::txn::{TxnBuilder, below, only};
 use caucus_metrics::BackgroundTask;
@@ -23,33 +23,33 @@ const UNSHARED_MAX: usize = 4;
 #[derive(Default)]
 struct EnteringRequests(Mutex<HashMap<Bytes, usize>>);
 
-fn entering(frontend: &Frontend) -> MutexGuard<'_, HashMap<Bytes, usize>> {
-    let EnteringRequests(counts) = frontend.extension();
+fn entering(accessor: &Accessor) -> MutexGuard<'_, HashMap<Bytes, usize>> {
+    let EnteringRequests(counts) = accessor.extension();
     counts.lock().expect("the mutex is not poisoned")
 }
 
 /// Counts a request as entering a queue, until it is dropped.
 pub(super) struct QueueSampler<'a> {
-    frontend: &'a Frontend,
+    accessor: &'a Accessor,
     prefix: &'a Bytes,
     is_shared: bool,
 }
 
 impl<'a> QueueSampler<'a> {
-    pub(super) fn new(frontend: &'a Frontend, prefix: &'a Bytes) -> QueueSampler<'a> {
-        let count = *entering(frontend)
+    pub(super) fn new(accessor: &'a Accessor, prefix: &'a Bytes) -> QueueSampler<'a> {
+        let count = *entering(accessor)
             .entry(prefix.clone())
             .and_modify(|it| *it += 1)
             .or_insert(1);
         let mut sampler = QueueSampler {
-            frontend,
+            accessor,
             prefix,
             is_shared: false,
         };
-        if count > UNSHARED_MAX && !frontend.has_cost_limit() {
+        if count > UNSHARED_MAX && !accessor.has_cost_limit() {
             let read = TxnBuilder::new().range(sampler.own_read()).build();
             // Without the permission, only the request's own read reports and audits the denial.
-            sampler.is_shared = matches!(frontend.judge(&AuthAction::Txn(&read)), Some(Ok(())));
+            sampler.is_shared = matches!(accessor.judge(&AuthAction::Txn(&read)), Some(Ok(())));
         }
         sampler
     }
@@ -85,7 +85,7 @@ impl<'a> QueueSampler<'a> {
             limit: SAMPLE_ENTRIES,
             ..Listing::default()
         };
-        let system = self.frontend.as_system();
+        let system = self.accessor.as_system();
         let page = Box::pin(system.list(&listing, Revision(0), deadline)).await;
         let page = page.inspect_err(|error| BackgroundTask::LockQueue.retries(error));
         page.ok().map(|page| page.items)
@@ -94,7 +94,7 @@ impl<'a> QueueSampler<'a> {
 
 impl Drop for QueueSampler<'_> {
     fn drop(&mut self) {
-        let mut counts = entering(self.frontend);
+        let mut counts = entering(self.accessor);
         match counts.get_mut(self.prefix) {
             Some(count) if *count > 1 => *count -= 1,
             Some(_) | None => _ = counts.remove(self.prefix),

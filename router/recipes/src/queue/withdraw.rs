@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::limits::TXN_OPERATIONS_MAX;
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
@@ -31,7 +31,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 #[derive(Debug, Clone)]
 pub(super) struct EntryClaim {
     /// A system handle, so that a limit or a revoked permission cannot block the removal.
-    pub(super) frontend: Frontend,
+    pub(super) accessor: Accessor,
     pub(super) queue: WaitQueue,
     pub(super) key: Bytes,
     pub(super) created: u64,
@@ -117,13 +117,13 @@ impl EntryClaim {
     ) -> Result<Option<EntryPosition>, Error> {
         if self.is_queue_long && self.modified != 0 && removals < FOLLOWED_REMOVALS_MAX {
             let revisions = (self.created, self.modified);
-            let followed = followed_position(&self.frontend, &self.queue, revisions, from).await;
+            let followed = followed_position(&self.accessor, &self.queue, revisions, from).await;
             // A removal that cannot compare its blockers needs the current state.
             if let Some(position) = followed.filter(|it| it.blockers.len() <= BLOCKERS_MAX) {
                 return Ok(Some(position));
             }
         }
-        let current = read_shared(&self.frontend, &self.queue, deadline).await?;
+        let current = read_shared(&self.accessor, &self.queue, deadline).await?;
         Ok(current.order.position(self.created, from, current.revision))
     }
 
@@ -134,12 +134,12 @@ impl EntryClaim {
         loop {
             let (reply, response) = oneshot::channel();
             let reply = QueueQueryReply::ModesAhead(reply);
-            let followed = query_follower(&self.frontend, &self.queue, revisions, reply, response);
+            let followed = query_follower(&self.accessor, &self.queue, revisions, reply, response);
             if let Some(modes) = followed.await {
                 return Ok(modes);
             }
-            let deadline = Instant::now() + self.frontend.options().timeout;
-            match read_shared(&self.frontend, &self.queue, deadline).await {
+            let deadline = Instant::now() + self.accessor.options().timeout;
+            match read_shared(&self.accessor, &self.queue, deadline).await {
                 Ok(current) => return Ok(current.order.modes_ahead(self.created)),
                 Err(error) if error.is_transient() && Instant::now() < until => {
                     sleep(backoff.next_delay()).await;
@@ -153,7 +153,7 @@ impl EntryClaim {
     /// only leave, so an entry that they still block after its removal was never a holder.
     async fn remove_then_verify(&self, mode: HoldMode, deadline: Instant) -> Result<(), Error> {
         self.remove(self.if_unchanged(), deadline).await?;
-        let current = read_shared(&self.frontend, &self.queue, deadline).await?;
+        let current = read_shared(&self.accessor, &self.queue, deadline).await?;
         if current
             .order
             .blockers(self.created, mode, SearchFrom::Front)
@@ -182,7 +182,7 @@ impl EntryClaim {
 
     async fn remove(&self, guard: TxnBuilder, deadline: Instant) -> Result<bool, Error> {
         let entry = (&self.key, self.own_lease);
-        let removed = remove_entry(&self.frontend, guard, entry, None, deadline).await?;
+        let removed = remove_entry(&self.accessor, guard, entry, None, deadline).await?;
         Ok(removed.is_some())
     }
 }
@@ -195,7 +195,7 @@ pub(crate) fn if_entry(key: &Bytes, token: u64) -> TxnBuilder {
 /// Releases a held entry or leaves the queue. Returns `None` if the entry does not exist. A lease that was granted with
 /// the entry is revoked, which deletes any other keys attached to it.
 pub(crate) async fn release_entry(
-    frontend: &Frontend,
+    accessor: &Accessor,
     key: &Bytes,
     created: u64,
     own_lease: Option<u64>,
@@ -203,22 +203,22 @@ pub(crate) async fn release_entry(
     deadline: Instant,
 ) -> Result<Option<Revision>, Error> {
     let guard = if_entry(key, created);
-    remove_entry(frontend, guard, (key, own_lease), name, deadline).await
+    remove_entry(accessor, guard, (key, own_lease), name, deadline).await
 }
 
 /// Removes what remains of an entry whose key or lease has ended.
 pub(crate) async fn remove_lost(
-    frontend: &Frontend,
+    accessor: &Accessor,
     key: &Bytes,
     created: u64,
     own_lease: Option<u64>,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let (frontend, key) = (frontend.clone(), key.clone());
+    let (accessor, key) = (accessor.clone(), key.clone());
     let steps = async move {
-        release_entry(&frontend, &key, created, None, None, deadline).await?;
+        release_entry(&accessor, &key, created, None, None, deadline).await?;
         match own_lease {
-            Some(lease) => frontend.revoke_released(lease, deadline).await,
+            Some(lease) => accessor.revoke_released(lease, deadline).await,
             None => Ok(()),
         }
     };
@@ -228,7 +228,7 @@ pub(crate) async fn remove_lost(
 /// Removes a key and its own lease if the compares of `guard` succeed. Returns the store's revision, or `None` if they
 /// fail.
 pub(crate) async fn remove_entry(
-    frontend: &Frontend,
+    accessor: &Accessor,
     guard: TxnBuilder,
     (key, own_lease): (&Bytes, Option<u64>),
     name: Option<IdempotencyKey>,
@@ -239,23 +239,23 @@ pub(crate) async fn remove_entry(
         Some(lease) => removal.clone().drop(lease),
         None => removal.clone(),
     };
-    let mut done = frontend.execute(steps, name, deadline).await?;
+    let mut done = accessor.execute(steps, name, deadline).await?;
     if done.problem.is_some() {
         // The lease has other keys, so it must be revoked separately. A refused transaction leaves its idempotency key
         // unused, and a retry then receives the result of this one.
-        let frontend = frontend.clone();
+        let accessor = accessor.clone();
         let steps = async move {
-            let done = frontend.execute(removal, name, deadline).await?;
+            let done = accessor.execute(removal, name, deadline).await?;
             let done = done.possible()?;
             if let Some(lease) = own_lease.filter(|_| done.held) {
-                frontend.revoke_released(lease, deadline).await?;
+                accessor.revoke_released(lease, deadline).await?;
             }
             Ok::<_, Error>(done)
         };
         done = Completion::new(steps).await?;
     } else if let Some(lease) = own_lease.filter(|_| done.held && !done.may_be_replayed) {
         // A replayed result can describe an earlier entry with the same key and another lease.
-        frontend.uncount_lease(lease);
+        accessor.uncount_lease(lease);
     }
     Ok(done.held.then_some(done.store))
 }

@@ -1,6 +1,6 @@
 //! Updates of an instance's health: heartbeats, the results of checks, and maintenance.
 
-use caucus_access::{Frontend, Upkeep};
+use caucus_access::{Accessor, Upkeep};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
 use caucus_router::LeaseError;
@@ -26,25 +26,25 @@ pub(super) enum CheckReport {
 /// Records a heartbeat with the instance's health, and returns the instance's maintenance. `registered` restricts the
 /// heartbeat to the registration with that revision.
 pub async fn heartbeat(
-    frontend: &Frontend,
+    accessor: &Accessor,
     service: &str,
     id: &str,
     health: &Health,
     registered: Option<u64>,
     deadline: Instant,
 ) -> Result<(Option<Maintenance>, Revision), Error> {
-    let frontend = &frontend.for_upkeep(Upkeep::Keepalive);
+    let accessor = &accessor.for_upkeep(Upkeep::Keepalive);
     let report = CheckReport::Health(health.clone());
     let applies = |found: &InstanceRecords, _: &Instance| found.check_owner(registered);
     let (_, maintenance, revision) =
-        record(frontend, (service, id), applies, &report, deadline).await?;
+        record(accessor, (service, id), applies, &report, deadline).await?;
     Ok((maintenance, revision))
 }
 
 /// Records the result of a check, and returns the reported status. The result applies to every registration with the
 /// `probed` target, so that frequent updates of other fields do not discard it.
 pub(super) async fn record_check(
-    frontend: &Frontend,
+    accessor: &Accessor,
     service: &str,
     id: &str,
     probed: &ProbeTarget,
@@ -55,20 +55,20 @@ pub(super) async fn record_check(
         let is_same = instance.probe_target().as_ref() == Some(probed);
         is_same.then_some(()).ok_or(Error::NotFound)
     };
-    let (status, ..) = record(frontend, (service, id), applies, &report, deadline).await?;
+    let (status, ..) = record(accessor, (service, id), applies, &report, deadline).await?;
     Ok(status)
 }
 
 async fn record(
-    frontend: &Frontend,
+    accessor: &Accessor,
     (service, id): (&str, &str),
     applies: impl Fn(&InstanceRecords, &Instance) -> Result<(), Error>,
     report: &CheckReport,
     deadline: Instant,
 ) -> Result<(Status, Option<Maintenance>, Revision), Error> {
-    let frontend = &frontend.exempt_from_quotas();
+    let accessor = &accessor.exempt_from_quotas();
     let keys = InstanceKeys::of(service, id);
-    let mut update = frontend.update_of(&keys.health, deadline);
+    let mut update = accessor.update_of(&keys.health, deadline);
     while update.next_attempt().await {
         let (found, _) = keys.find(update.reader(), deadline).await?;
         let current = found.reported(id).ok_or(Error::NotFound)?;
@@ -86,21 +86,21 @@ async fn record(
         let stored = StoredHealth::new(&health, maintenance.as_ref());
         if found.stored_health().as_ref() == Some(&stored) {
             if let Some(leases) = leases {
-                let alive = frontend.keep_all_alive(leases, deadline).await?;
+                let alive = accessor.keep_all_alive(leases, deadline).await?;
                 if alive.iter().any(|(_, ttl)| ttl.is_none()) {
                     continue;
                 }
             }
-            return Ok((health.status, maintenance, frontend.highest()));
+            return Ok((health.status, maintenance, accessor.highest()));
         }
         if !update.may_write().await {
             continue;
         }
-        let steps = write_health(frontend, &keys, (&found, instance), &stored, deadline).await?;
-        let done = frontend.execute(steps, None, deadline).await?;
+        let steps = write_health(accessor, &keys, (&found, instance), &stored, deadline).await?;
+        let done = accessor.execute(steps, None, deadline).await?;
         if done.held && done.problem.is_none() {
             if let Some(leases) = leases {
-                let renewed = frontend.keep_all_alive(leases, deadline).await;
+                let renewed = accessor.keep_all_alive(leases, deadline).await;
                 renewed.map_err(|error| match error {
                     LeaseError::Store(error) => LeaseError::Store(after_write(error)),
                     LeaseError::NotFound | LeaseError::Exists => error,
@@ -114,7 +114,7 @@ async fn record(
 
 /// Returns the transaction that stores a health if the records are unchanged.
 async fn write_health(
-    frontend: &Frontend,
+    accessor: &Accessor,
     keys: &InstanceKeys,
     (found, instance): (&InstanceRecords, &Instance),
     stored: &StoredHealth,
@@ -130,7 +130,7 @@ async fn write_health(
         (false, None) => steps.put(&keys.why, stored.put(found.lease())),
         (true, Some(alive)) => steps.put(&keys.health, stored.put(alive.lease)),
         (true, None) => {
-            let alive = frontend.draw_for_key(&keys.health, None, deadline).await?;
+            let alive = accessor.draw_for_key(&keys.health, None, deadline).await?;
             let steps = steps.remove(&keys.why);
             let steps = steps.grant(alive, instance.health_lease_s());
             steps.put(&keys.health, stored.put(alive))
@@ -141,7 +141,7 @@ async fn write_health(
 /// Starts or changes the maintenance of an instance, or ends it if `reason` is `None`. `registered` restricts the
 /// request to the registration with that revision, which then owns the maintenance. The request renews no lease.
 pub async fn set_maintenance(
-    frontend: &Frontend,
+    accessor: &Accessor,
     service: &str,
     id: &str,
     reason: Option<&str>,
@@ -149,13 +149,13 @@ pub async fn set_maintenance(
     deadline: Instant,
 ) -> Result<Revision, Error> {
     // An operator must be able to withdraw an instance at a quota, and the records have a bounded size.
-    let frontend = &frontend.for_upkeep(Upkeep::Keepalive).exempt_from_quotas();
+    let accessor = &accessor.for_upkeep(Upkeep::Keepalive).exempt_from_quotas();
     let keys = InstanceKeys::of(service, id);
     let maintenance = reason.map(|reason| Maintenance {
         reason: reason.to_owned(),
         is_owned: registered.is_some(),
     });
-    let mut update = frontend.update_of(&keys.health, deadline);
+    let mut update = accessor.update_of(&keys.health, deadline);
     while update.next_attempt().await {
         let (found, _) = keys.find(update.reader(), deadline).await?;
         found.check_owner(registered)?;
@@ -170,9 +170,9 @@ pub async fn set_maintenance(
         };
         let instance = &current.instance;
         let stored = StoredHealth::new(&current.health, instance.options.maintenance.as_ref());
-        let steps = write_health(frontend, &keys, (&found, instance), &stored, deadline).await?;
+        let steps = write_health(accessor, &keys, (&found, instance), &stored, deadline).await?;
         let steps = keys.write_options(steps, &instance.options, found.lease());
-        let done = frontend.execute(steps, None, deadline).await?;
+        let done = accessor.execute(steps, None, deadline).await?;
         if done.held && done.problem.is_none() {
             return Ok(done.store);
         }

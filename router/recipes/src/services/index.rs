@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::txn::TxnBuilder;
 use caucus_metrics::BackgroundTask;
 use caucus_ring::NodeId;
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REMOVAL_BATCH: usize = 100;
 
 /// Removes the index at once, after each promotion or restore, and at intervals, if `node` is a router.
-pub(super) async fn remove_periodically(system: &Frontend, node: NodeId) {
+pub(super) async fn remove_periodically(system: &Accessor, node: NodeId) {
     let is_router = || {
         let map = system.map();
         map.is_some_and(|map| map.node(node).is_some_and(|node| node.roles.router))
@@ -51,7 +51,7 @@ async fn poll_until(condition: impl Fn() -> bool) {
     }
 }
 
-async fn remove_all(system: &Frontend) -> Result<(), Error> {
+async fn remove_all(system: &Accessor) -> Result<(), Error> {
     let deadline = || Instant::now() + system.options().timeout;
     let (prefix, mut keys) = (directory(KIND, NAME), Vec::new());
     scan_prefix(system, &prefix, deadline(), |item| keys.push(item.key)).await?;

@@ -1,7 +1,7 @@
 //! The keys of one instance, and their current records.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::{Put, Record};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
@@ -42,11 +42,11 @@ impl InstanceKeys {
     /// Reads the records, and returns them with the revision of the read.
     pub(super) async fn find(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         deadline: Instant,
     ) -> Result<(InstanceRecords, Revision), caucus_router::Error> {
         let options = TxnBuilder::new().read(&self.options);
-        let reading = frontend.execute_with_system_reads(self.reads(), options, deadline);
+        let reading = accessor.execute_with_system_reads(self.reads(), options, deadline);
         let mut done = reading.await?;
         let records = InstanceRecords {
             instance: done.record(0),

@@ -1,6 +1,6 @@
 //! Registration and deregistration of instances.
 
-use caucus_access::{Frontend, Upkeep};
+use caucus_access::{Accessor, Upkeep};
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
 use caucus_router::Completion;
@@ -14,7 +14,7 @@ use crate::stored::encode;
 /// Registers or replaces an instance, and returns the revision that identifies the registration. `health` applies until
 /// the next heartbeat or check. Returns `None` if the instance's existence differs from `must_exist`.
 pub async fn register(
-    frontend: &Frontend,
+    accessor: &Accessor,
     service: &str,
     id: &str,
     instance: &Instance,
@@ -24,7 +24,7 @@ pub async fn register(
 ) -> Result<Option<Revision>, Error> {
     let keys = InstanceKeys::of(service, id);
     let has_options = !instance.options.is_default();
-    let mut update = frontend.update_of(&keys.health, deadline);
+    let mut update = accessor.update_of(&keys.health, deadline);
     while update.next_attempt().await {
         let (found, _) = keys.find(update.reader(), deadline).await?;
         if must_exist == Some(found.instance.is_none()) {
@@ -38,7 +38,7 @@ pub async fn register(
             instance.lease_s(),
             health.is_alive().then_some(instance.health_lease_s()),
         ];
-        let (mut steps, [lease, alive]) = draw_leases(frontend, &keys, ttls, deadline).await?;
+        let (mut steps, [lease, alive]) = draw_leases(accessor, &keys, ttls, deadline).await?;
         let mut system = TxnBuilder::new();
         if has_options {
             steps = keys.write_options(steps, &options, lease);
@@ -53,12 +53,12 @@ pub async fn register(
         } else {
             steps.remove(&keys.health).put(&keys.why, health.put(lease))
         };
-        let writer = frontend.clone();
+        let writer = accessor.clone();
         let storing = async move {
             let done = writer.execute_with_index(steps, system, deadline).await?;
             Ok::<_, Error>((done.held && done.problem.is_none()).then_some(done.revision))
         };
-        let stored = write_and_revoke(frontend, storing.boxed(), found.leases(), deadline).await?;
+        let stored = write_and_revoke(accessor, storing.boxed(), found.leases(), deadline).await?;
         if stored.is_some() {
             return Ok(stored);
         }
@@ -98,17 +98,17 @@ fn inherit(
 /// Runs one attempt to write an instance, and revokes the old leases unless the attempt returns `None`. A cancelled
 /// request makes no further attempt, which could overwrite a later request.
 fn write_and_revoke(
-    frontend: &Frontend,
+    accessor: &Accessor,
     attempt: BoxFuture<'static, Result<Option<Revision>, Error>>,
     old_leases: Vec<u64>,
     deadline: Instant,
 ) -> Completion<Result<Option<Revision>, Error>> {
-    let frontend = frontend.clone();
+    let accessor = accessor.clone();
     Completion::new(async move {
         let written = attempt.await?;
         if written.is_some() {
             for lease in old_leases {
-                frontend.revoke_released(lease, deadline).await?;
+                accessor.revoke_released(lease, deadline).await?;
             }
         }
         Ok::<_, Error>(written)
@@ -117,12 +117,12 @@ fn write_and_revoke(
 
 /// Chooses the leases of an instance and of its health, or 0 without a TTL. Returns their grants and their ids.
 async fn draw_leases(
-    frontend: &Frontend,
+    accessor: &Accessor,
     keys: &InstanceKeys,
     ttls: [Option<u64>; 2],
     deadline: Instant,
 ) -> Result<(TxnBuilder, [u64; 2]), Error> {
-    let (system, mut grants, mut ids) = (frontend.as_system(), TxnBuilder::new(), [0; 2]);
+    let (system, mut grants, mut ids) = (accessor.as_system(), TxnBuilder::new(), [0; 2]);
     for (at, key) in [&keys.instance, &keys.health].into_iter().enumerate() {
         if let Some(ttl_s) = ttls[at] {
             ids[at] = system.draw_for_key(key, None, deadline).await?;
@@ -134,15 +134,15 @@ async fn draw_leases(
 
 /// Removes an instance. `registered` restricts the request to the registration with that revision.
 pub async fn deregister(
-    frontend: &Frontend,
+    accessor: &Accessor,
     service: &str,
     id: &str,
     registered: Option<u64>,
     deadline: Instant,
 ) -> Result<Revision, Error> {
-    let frontend = &frontend.for_upkeep(Upkeep::Release);
+    let accessor = &accessor.for_upkeep(Upkeep::Release);
     let keys = InstanceKeys::of(service, id);
-    let mut update = frontend.update_of(&keys.health, deadline);
+    let mut update = accessor.update_of(&keys.health, deadline);
     while update.next_attempt().await {
         let (found, _) = keys.find(update.reader(), deadline).await?;
         found.check_owner(registered)?;
@@ -155,13 +155,13 @@ pub async fn deregister(
             .remove(&keys.health)
             .remove(&keys.why);
         let system = TxnBuilder::new().remove(&keys.options);
-        let writer = frontend.clone();
+        let writer = accessor.clone();
         let removing = async move {
             let done = writer.execute_with_index(steps, system, deadline).await?;
             Ok::<_, Error>(done.held.then_some(done.store))
         };
         let removed =
-            write_and_revoke(frontend, removing.boxed(), found.leases(), deadline).await?;
+            write_and_revoke(accessor, removing.boxed(), found.leases(), deadline).await?;
         if removed.is_some() {
             return found.instance.and(removed).ok_or(Error::NotFound);
         }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use caucus_access::{Frontend, Watches};
+use caucus_access::{Accessor, Watches};
 use caucus_api::registry::PREFIX;
 use caucus_api::shard::Record;
 use caucus_ring::Revision;
@@ -77,7 +77,7 @@ pub fn key_range(service: Option<&str>) -> (Bytes, Bytes) {
 /// A paginated snapshot of the registry. Services do not interleave, and the options and statuses of a service
 /// precede its registrations.
 pub struct RegistryScan<'a> {
-    frontend: &'a Frontend,
+    accessor: &'a Accessor,
     revision: Revision,
     /// The request for the next page, if there is one.
     listing: Option<Listing>,
@@ -87,38 +87,38 @@ pub struct RegistryScan<'a> {
 impl<'a> RegistryScan<'a> {
     /// Starts a scan of one service, or of all services, at the latest revision.
     pub async fn latest(
-        frontend: &'a Frontend,
+        accessor: &'a Accessor,
         service: Option<&str>,
         deadline: Instant,
     ) -> Result<Self, Error> {
-        Self::open(frontend, service, Freshness::Latest, deadline).await
+        Self::open(accessor, service, Freshness::Latest, deadline).await
     }
 
     /// Starts a scan of all services that needs no quorum, and may therefore be stale.
-    pub async fn serializable(frontend: &'a Frontend, deadline: Instant) -> Result<Self, Error> {
-        Self::open(frontend, None, Freshness::Serializable, deadline).await
+    pub async fn serializable(accessor: &'a Accessor, deadline: Instant) -> Result<Self, Error> {
+        Self::open(accessor, None, Freshness::Serializable, deadline).await
     }
 
     /// Starts a scan of one service, or of all services.
     pub async fn open(
-        frontend: &'a Frontend,
+        accessor: &'a Accessor,
         service: Option<&str>,
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<Self, Error> {
         let (start, end) = key_range(service);
-        let (revision, near) = freshness.revision(frontend, &start, deadline).await?;
+        let (revision, prefers_local) = freshness.revision(accessor, &start, deadline).await?;
         let listing = Listing {
             start,
             end,
             limit: PAGE_KEYS,
             revision: Some(revision),
-            pin: Some(frontend.pin(revision)),
-            near,
+            pin: Some(accessor.pin(revision)),
+            prefers_local,
             ..Listing::default()
         };
         Ok(RegistryScan {
-            frontend,
+            accessor,
             revision,
             listing: Some(listing),
             is_first_page: true,
@@ -136,8 +136,8 @@ impl<'a> RegistryScan<'a> {
             return Ok(None);
         };
         let page = match self.is_first_page {
-            true => self.frontend.list_first(listing, deadline).await?,
-            false => self.frontend.list(listing, Revision(0), deadline).await?,
+            true => self.accessor.list_first(listing, deadline).await?,
+            false => self.accessor.list(listing, Revision(0), deadline).await?,
         };
         (self.revision, self.is_first_page) = (page.revision, false);
         match page.next {
@@ -183,7 +183,7 @@ pub struct RegistryWatch(Watches);
 impl RegistryWatch {
     /// Starts watching the changes after a revision.
     pub async fn open(
-        frontend: &Frontend,
+        accessor: &Accessor,
         after: Revision,
         deadline: Instant,
     ) -> Result<Self, Error> {
@@ -195,7 +195,7 @@ impl RegistryWatch {
             by_group: true,
             ..WatchSpec::default()
         };
-        let mut watches = frontend.watches();
+        let mut watches = accessor.watches();
         watches.open(0, &spec, deadline).await?;
         Ok(RegistryWatch(watches))
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_access::{AuthAction, Frontend};
+use caucus_access::{Accessor, AuthAction};
 use caucus_api::shard::{Item, Record};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
@@ -54,7 +54,7 @@ impl Registered {
 
 /// Returns all instances of a service in ID order, with the revision of the read.
 pub async fn show(
-    frontend: &Frontend,
+    accessor: &Accessor,
     service: &str,
     freshness: Freshness,
     deadline: Instant,
@@ -67,13 +67,13 @@ pub async fn show(
                 span: Some(below(&prefix)),
                 ..Default::default()
             });
-            let mut done = frontend.execute(steps, None, deadline).await?;
+            let mut done = accessor.execute(steps, None, deadline).await?;
             done.ranged(0).items.into_iter().for_each(insert);
             done.store
         }
         Freshness::Serializable => {
-            let at = freshness.revision(frontend, &prefix, deadline).await?;
-            scan_prefix_at(frontend, &prefix, at, deadline, insert).await?
+            let at = freshness.revision(accessor, &prefix, deadline).await?;
+            scan_prefix_at(accessor, &prefix, at, deadline, insert).await?
         }
     };
     let instances = keys.iter().filter_map(|(key, record)| {
@@ -89,7 +89,7 @@ pub async fn show(
 
 /// Returns one instance, with the revision of the read. The other instances of the service are not read.
 pub async fn show_instance(
-    frontend: &Frontend,
+    accessor: &Accessor,
     service: &str,
     id: &str,
     freshness: Freshness,
@@ -97,12 +97,12 @@ pub async fn show_instance(
 ) -> Result<(Option<Registered>, Revision), caucus_router::Error> {
     let keys = InstanceKeys::of(service, id);
     let (found, revision) = match freshness {
-        Freshness::Latest => keys.find(frontend, deadline).await?,
+        Freshness::Latest => keys.find(accessor, deadline).await?,
         Freshness::Serializable => {
             let prefix = directory(KIND, service);
-            match freshness.revision(frontend, &prefix, deadline).await? {
-                (at, true) => (find_near(frontend, &keys, at, deadline).await?, at),
-                (_, false) => keys.find(frontend, deadline).await?,
+            match freshness.revision(accessor, &prefix, deadline).await? {
+                (at, true) => (find_near(accessor, &keys, at, deadline).await?, at),
+                (_, false) => keys.find(accessor, deadline).await?,
             }
         }
     };
@@ -111,16 +111,16 @@ pub async fn show_instance(
 
 /// Reads an instance from the nearby replicas. The user needs the permissions of a linearizable read, and pays for one request.
 async fn find_near(
-    frontend: &Frontend,
+    accessor: &Accessor,
     keys: &InstanceKeys,
     revision: Revision,
     deadline: Instant,
 ) -> Result<InstanceRecords, caucus_router::Error> {
-    let (_pin, at) = (frontend.pin(revision), (revision, true));
+    let (_pin, at) = (accessor.pin(revision), (revision, true));
     let reads = keys.reads().build();
-    frontend.allow(AuthAction::Txn(&reads), deadline).await?;
-    let instance = frontend.get_near(keys.instance.clone(), false, at, deadline);
-    let (instance, system) = (instance.await?, frontend.as_system());
+    accessor.allow(AuthAction::Txn(&reads), deadline).await?;
+    let instance = accessor.get_near(keys.instance.clone(), false, at, deadline);
+    let (instance, system) = (instance.await?, accessor.as_system());
     let [health, why, options] = [&keys.health, &keys.why, &keys.options]
         .map(|key| system.get_near(key.clone(), false, at, deadline));
     let (health, why, options) = futures::future::try_join3(health, why, options).await?;
@@ -177,7 +177,7 @@ pub struct ServiceWatch {
 impl ServiceWatch {
     /// Loads the current instances and starts watching.
     pub async fn open(
-        frontend: &Frontend,
+        accessor: &Accessor,
         service: &str,
         freshness: Freshness,
         deadline: Instant,
@@ -187,7 +187,7 @@ impl ServiceWatch {
             Freshness::Latest => KIND,
             Freshness::Serializable => "serializable service",
         };
-        let opening = SharedMirror::open_with(frontend, kind, prefix, parse, freshness, deadline);
+        let opening = SharedMirror::open_with(accessor, kind, prefix, parse, freshness, deadline);
         let mirror = opening.await?;
         Ok(ServiceWatch { mirror })
     }

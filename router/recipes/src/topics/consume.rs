@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_router::watch::Event;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -146,14 +146,14 @@ impl Consumer {
 
 /// Acknowledges the offsets `from..to`. For an exclusive consumer, this includes all earlier offsets.
 pub async fn ack(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     name: &str,
     (from, to): (u64, u64),
     generation: TopicGeneration,
     deadline: Instant,
 ) -> Result<Consumer, Error> {
-    let acked = modify(frontend, (topic, name), deadline, move |consumer, view| {
+    let acked = modify(accessor, (topic, name), deadline, move |consumer, view| {
         generation.check(view.generation)?;
         consumer.acknowledge(from, to, view.next)?;
         Ok(ConsumerChange::Moved)
@@ -163,24 +163,24 @@ pub async fn ack(
 
 /// Reads a page of an exclusive consumer's messages. Also returns how many earlier ones retention has removed.
 pub async fn unacknowledged(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     name: &str,
     limits: (usize, usize),
     deadline: Instant,
 ) -> Result<(TopicPage, u64), Error> {
-    let (mut consumer, _, view) = read_state(frontend, topic, name, deadline).await?;
+    let (mut consumer, _, view) = read_state(accessor, topic, name, deadline).await?;
     if consumer.shared {
         return Err(Error::Kind("a shared consumer must use `fetch`"));
     }
     consumer.skip_to(view.retention.first);
-    let read = read_in(frontend, (topic, view), consumer.acked, limits, deadline).await?;
+    let read = read_in(accessor, (topic, view), consumer.acked, limits, deadline).await?;
     Ok((read, consumer.skipped))
 }
 
 /// Reads messages in the view of a consumer's read, so that neither retention nor a deletion can intervene.
 async fn read_in(
-    frontend: &Frontend,
+    accessor: &Accessor,
     (topic, view): (&str, TopicView),
     offset: u64,
     limits: (usize, usize),
@@ -188,9 +188,9 @@ async fn read_in(
 ) -> Result<TopicPage, Error> {
     let from = StartOffset::Offset(offset);
     view.resolve(from)?;
-    match view.page(frontend, topic, offset, limits, deadline).await {
+    match view.page(accessor, topic, offset, limits, deadline).await {
         Err(error) if error.is_compacted() => {
-            page(frontend, topic, from, view.generation, limits, deadline).await
+            page(accessor, topic, from, view.generation, limits, deadline).await
         }
         read => read,
     }
@@ -205,14 +205,14 @@ struct FetchWakeups {
 impl FetchWakeups {
     /// The caller must have read the consumer, because the watch on it does not check permissions.
     async fn open(
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         name: &str,
         deadline: Instant,
     ) -> Result<FetchWakeups, Error> {
-        let counter = Mirror::open(frontend, &inside(topic, "n"), deadline).await?;
+        let counter = Mirror::open(accessor, &inside(topic, "n"), deadline).await?;
         // A fetch counts as one watch against its user's limit.
-        let (system, key) = (frontend.as_system(), key(topic, name));
+        let (system, key) = (accessor.as_system(), key(topic, name));
         let consumer = RangeChanges::of_key(&system, &key, counter.revision(), deadline).await?;
         Ok(FetchWakeups { counter, consumer })
     }
@@ -237,9 +237,9 @@ impl FetchWakeups {
 }
 
 /// A client with a short timeout still allows for its wait, so a slow request to the store need not end a fetch.
-fn request_deadline(frontend: &Frontend, until: Instant, timeout: Duration) -> Instant {
+fn request_deadline(accessor: &Accessor, until: Instant, timeout: Duration) -> Instant {
     let now = Instant::now();
-    let within_wait = (until + timeout).min(now + frontend.options().timeout);
+    let within_wait = (until + timeout).min(now + accessor.options().timeout);
     within_wait.max(now + timeout)
 }
 
@@ -247,16 +247,16 @@ fn request_deadline(frontend: &Frontend, until: Instant, timeout: Duration) -> I
 /// for messages until `until`, and then returns none. `timeout` limits each request to the store, and the remaining
 /// wait extends it up to the default timeout.
 pub async fn fetch(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     name: &str,
     (member, count, visible): (&str, u64, Duration),
     (until, stop_waiting): (Instant, &CancellationToken),
     timeout: Duration,
 ) -> Result<Fetched, Error> {
-    let deadline = || request_deadline(frontend, until, timeout);
+    let deadline = || request_deadline(accessor, until, timeout);
     let mut wakeups: Option<FetchWakeups> = None;
-    let (node, member) = (frontend.clone(), member.to_owned());
+    let (node, member) = (accessor.clone(), member.to_owned());
     let take = move |consumer: &mut Consumer, view: TopicView| {
         if !consumer.shared {
             let why = "only shared consumers support fetch; read this consumer's `messages` or `subscribe` instead";
@@ -272,12 +272,12 @@ pub async fn fetch(
         Ok(ConsumerChange::Fetched(Box::new((taken, view))))
     };
     loop {
-        let (consumer, change) = modify(frontend, (topic, name), deadline(), take.clone()).await?;
+        let (consumer, change) = modify(accessor, (topic, name), deadline(), take.clone()).await?;
         if let ConsumerChange::Fetched(fetched) = change {
             let (taken, view) = *fetched;
             let limit = taken.to.saturating_sub(taken.from) as usize;
             let limits = (limit, FETCHED_BYTES_MAX);
-            let paged = read_in(frontend, (topic, view), taken.from, limits, deadline());
+            let paged = read_in(accessor, (topic, view), taken.from, limits, deadline());
             // The messages stay assigned to the member until their visibility timeout.
             let messages = paged.await.map_err(Error::after_write)?.messages;
             return Ok(Fetched {
@@ -296,10 +296,10 @@ pub async fn fetch(
         }
         let Some(watched) = &mut wakeups else {
             // Open the watches, then read again so that no change is missed.
-            wakeups = Some(FetchWakeups::open(frontend, topic, name, deadline()).await?);
+            wakeups = Some(FetchWakeups::open(accessor, topic, name, deadline()).await?);
             continue;
         };
-        let now_ms = (frontend.options().unix_ms)();
+        let now_ms = (accessor.options().unix_ms)();
         let free = consumer.next_free_ms().map(|free_ms| {
             let wait = Duration::from_millis(free_ms.saturating_sub(now_ms) + 1);
             Instant::now() + wait

@@ -1,7 +1,7 @@
 //! Durable consumers: named records of acknowledged offsets.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::{RangeRead, Record};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_planted as planted;
@@ -108,15 +108,15 @@ pub(super) fn state_reads(topic: &str, name: &str) -> TxnBuilder {
 
 /// Returns a consumer as it is stored, its record's revision, and its topic.
 pub(super) async fn read_state(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     name: &str,
     deadline: Instant,
 ) -> Result<(Consumer, u64, TopicView), Error> {
     let steps = state_reads(topic, name);
-    let mut done = frontend.execute(steps, None, deadline).await?;
+    let mut done = accessor.execute(steps, None, deadline).await?;
     let record = done.record(2).ok_or(Error::NoConsumer)?;
-    let view = TopicView::of(frontend, topic, &mut done, deadline).await?;
+    let view = TopicView::of(accessor, topic, &mut done, deadline).await?;
     let mut consumer = Consumer::read((!view.has_tombstone).then_some(&record))?;
     consumer.generation = view.generation;
     if consumer.acked > view.next {
@@ -136,7 +136,7 @@ pub(super) fn write_txn(topic: &str, name: &str, consumer: &Consumer, revision: 
 
 /// Creates a consumer that starts at `from`, and returns it with the topic's next offset.
 pub async fn create_consumer(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     name: &str,
     from: StartOffset,
@@ -146,10 +146,10 @@ pub async fn create_consumer(
     // An attempt repeats only if the topic or the consumer was created or deleted meanwhile.
     loop {
         let steps = state_reads(topic, name);
-        let mut found = frontend.execute(steps, None, deadline).await?;
-        let view = TopicView::of(frontend, topic, &mut found, deadline).await?;
+        let mut found = accessor.execute(steps, None, deadline).await?;
+        let view = TopicView::of(accessor, topic, &mut found, deadline).await?;
         if view.has_tombstone {
-            delete::wait_for_purge(frontend, topic, deadline).await?;
+            delete::wait_for_purge(accessor, topic, deadline).await?;
             continue;
         }
         let at = view.resolve(from)?;
@@ -161,7 +161,7 @@ pub async fn create_consumer(
             ..Consumer::default()
         };
         let steps = write_txn(topic, name, &consumer, 0);
-        if frontend.execute(steps, None, deadline).await?.held {
+        if accessor.execute(steps, None, deadline).await?.held {
             return Ok((consumer, view.next));
         }
         if found.record(2).is_some() {
@@ -172,19 +172,19 @@ pub async fn create_consumer(
 
 /// Returns a consumer and the topic's next offset.
 pub async fn consumer(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     name: &str,
     deadline: Instant,
 ) -> Result<(Consumer, u64), Error> {
-    let (mut consumer, _, view) = read_state(frontend, topic, name, deadline).await?;
+    let (mut consumer, _, view) = read_state(accessor, topic, name, deadline).await?;
     consumer.skip_to(view.retention.first);
     Ok((consumer, view.next))
 }
 
 /// Returns all consumers in name order, and the topic's next offset.
 pub async fn consumers(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     deadline: Instant,
 ) -> Result<(Vec<(String, Consumer)>, u64), Error> {
@@ -193,8 +193,8 @@ pub async fn consumers(
         span: Some(below(&prefix)),
         ..RangeRead::default()
     });
-    let mut done = frontend.execute(steps, None, deadline).await?;
-    let view = TopicView::of(frontend, topic, &mut done, deadline).await?;
+    let mut done = accessor.execute(steps, None, deadline).await?;
+    let view = TopicView::of(accessor, topic, &mut done, deadline).await?;
     if view.has_tombstone {
         return Ok((Vec::new(), 0));
     }
@@ -212,15 +212,15 @@ pub async fn consumers(
 
 /// Removes a consumer.
 pub async fn remove_consumer(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     name: &str,
     deadline: Instant,
 ) -> Result<(), Error> {
-    read_state(frontend, topic, name, deadline).await?;
+    read_state(accessor, topic, name, deadline).await?;
     let key = key(topic, name);
     let steps = TxnBuilder::new().if_there(&key).remove(&key);
-    match frontend.execute(steps, None, deadline).await?.held {
+    match accessor.execute(steps, None, deadline).await?.held {
         true => Ok(()),
         false => Err(Error::NoConsumer),
     }
@@ -228,14 +228,14 @@ pub async fn remove_consumer(
 
 /// Moves a consumer forward or back to an offset, discarding its in-flight ranges.
 pub async fn seek(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     name: &str,
     offset: u64,
     generation: TopicGeneration,
     deadline: Instant,
 ) -> Result<Consumer, Error> {
-    let moved = modify(frontend, (topic, name), deadline, move |consumer, view| {
+    let moved = modify(accessor, (topic, name), deadline, move |consumer, view| {
         generation.check(view.generation)?;
         view.resolve(StartOffset::Offset(offset))?;
         (consumer.acked, consumer.next) = (offset, offset);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::compare::Target;
 use caucus_api::shard::{Item, Put, TxnDone};
 use caucus_api::txn::TxnBuilder;
@@ -29,14 +29,14 @@ fn index_key(topic: &str) -> Bytes {
 
 /// Removes a topic with its consumers, which ends its generation.
 pub async fn remove(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     // The router would divide a transaction with a single operation into chunks.
     let steps = TxnBuilder::new().remove(&inside(topic, "n"));
     let done = apply(
-        frontend,
+        accessor,
         steps.remove_below(&directory(KIND, topic)),
         deadline,
     )
@@ -44,12 +44,12 @@ pub async fn remove(
     if done.problem.is_none() {
         return Ok(Revision(done.revision));
     }
-    let (frontend, topic) = (frontend.clone(), topic.to_owned());
-    Completion::new(async move { remove_large(&frontend, &topic, deadline).await }).await
+    let (accessor, topic) = (accessor.clone(), topic.to_owned());
+    Completion::new(async move { remove_large(&accessor, &topic, deadline).await }).await
 }
 
 async fn remove_large(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     deadline: Instant,
 ) -> Result<Revision, Error> {
@@ -61,18 +61,18 @@ async fn remove_large(
     let own = TxnBuilder::new().remove(&inside(topic, "b"));
     let marks = TxnBuilder::new().put(&inside(topic, "n"), tombstone);
     let marks = marks.put(&index_key(topic), Put::default());
-    match frontend.execute_with_index(own, marks, deadline).await {
+    match accessor.execute_with_index(own, marks, deadline).await {
         // A nearly full disk admits only deletions.
         Err(error)
             if matches!(error.reason, Reason::NoSpace(_)) && error.outcome != Outcome::Unknown =>
         {
-            remove_in_chunks(frontend, topic, deadline).await
+            remove_in_chunks(accessor, topic, deadline).await
         }
         marked => {
             let revision = marked?.possible()?.revision;
-            maintain::start(frontend, topic);
+            maintain::start(accessor, topic);
             // The deletion has committed, and the purge reports its own failures.
-            _ = wait_for_purge(frontend, topic, maintain::halfway_to(deadline)).await;
+            _ = wait_for_purge(accessor, topic, maintain::halfway_to(deadline)).await;
             Ok(revision)
         }
     }
@@ -80,13 +80,13 @@ async fn remove_large(
 
 /// Removes a large topic without a tombstone. The counter goes last, with the messages that were published meanwhile.
 async fn remove_in_chunks(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     deadline: Instant,
 ) -> Result<Revision, Error> {
     let below = |part: &str| TxnBuilder::new().remove_below(&inside(topic, part));
-    apply(frontend, below("m/"), deadline).await?;
-    let rest = apply(frontend, below(""), deadline)
+    apply(accessor, below("m/"), deadline).await?;
+    let rest = apply(accessor, below(""), deadline)
         .await
         .and_then(accepted);
     Ok(Revision(rest.map_err(Error::after_write)?.revision))
@@ -94,11 +94,11 @@ async fn remove_in_chunks(
 
 /// Executes a deletion, which reports an exceeded limit as a problem.
 async fn apply(
-    frontend: &Frontend,
+    accessor: &Accessor,
     steps: TxnBuilder,
     deadline: Instant,
 ) -> Result<TxnDone, Error> {
-    let transacted = frontend.txn(steps.build(), None, deadline).await;
+    let transacted = accessor.txn(steps.build(), None, deadline).await;
     Ok(transacted.or_else(Transacted::revision_only)?.done)
 }
 
@@ -115,18 +115,18 @@ fn not_applied(reason: Reason) -> Error {
     Error::Store(caucus_router::Error { reason, outcome })
 }
 
-async fn has_tombstone(system: &Frontend, topic: &str, deadline: Instant) -> Result<bool, Error> {
+async fn has_tombstone(system: &Accessor, topic: &str, deadline: Instant) -> Result<bool, Error> {
     let read = system.get(inside(topic, "n"), false, Revision(0), deadline);
     Ok(is_tombstone(read.await?.record.as_ref()))
 }
 
 /// Waits until the name is free for a new generation. Returns whether the topic had a tombstone.
 pub(super) async fn wait_for_purge(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     deadline: Instant,
 ) -> Result<bool, Error> {
-    let (system, mut has_waited) = (frontend.as_system(), false);
+    let (system, mut has_waited) = (accessor.as_system(), false);
     while has_tombstone(&system, topic, deadline).await? {
         // The router that wrote the tombstone may have crashed.
         maintain::start(&system, topic);
@@ -141,7 +141,7 @@ pub(super) async fn wait_for_purge(
 }
 
 /// Removes the keys behind a tombstone, then the tombstone, and then its index entry. Concurrent runs are safe.
-pub(super) async fn purge(system: &Frontend, topic: &str) -> Result<(), Error> {
+pub(super) async fn purge(system: &Accessor, topic: &str) -> Result<(), Error> {
     let deadline = || Instant::now() + system.options().timeout;
     let (all, counter) = (directory(KIND, topic), inside(topic, "n"));
     let tombstone = Target::Value(Bytes::from_static(TOMBSTONE));
@@ -184,7 +184,7 @@ fn keys_below(prefix: &Bytes, limit: usize) -> Listing {
     }
 }
 
-async fn indexed(system: &Frontend, deadline: Instant) -> Result<Vec<String>, Error> {
+async fn indexed(system: &Accessor, deadline: Instant) -> Result<Vec<String>, Error> {
     let listing = keys_below(&index_key(""), INDEXED_MAX);
     let page = system.list(&listing, Revision(0), deadline).await?;
     let name =
@@ -193,8 +193,8 @@ async fn indexed(system: &Frontend, deadline: Instant) -> Result<Vec<String>, Er
 }
 
 /// Returns the deleted topics whose keys remain. The caller needs no permission, and must not reveal the names.
-pub async fn deleted(frontend: &Frontend, deadline: Instant) -> Result<Vec<String>, Error> {
-    let (system, mut found) = (frontend.as_system(), Vec::new());
+pub async fn deleted(accessor: &Accessor, deadline: Instant) -> Result<Vec<String>, Error> {
+    let (system, mut found) = (accessor.as_system(), Vec::new());
     for topic in indexed(&system, deadline).await? {
         if has_tombstone(&system, &topic, deadline).await? {
             found.push(topic);
@@ -204,7 +204,7 @@ pub async fn deleted(frontend: &Frontend, deadline: Instant) -> Result<Vec<Strin
 }
 
 /// Completes the interrupted purges.
-pub(super) async fn purge_all(system: &Frontend) -> Result<(), Error> {
+pub(super) async fn purge_all(system: &Accessor) -> Result<(), Error> {
     let mut swept = Ok(());
     for topic in indexed(system, Instant::now() + system.options().timeout).await? {
         // A restore may not have written all keys of the topic yet.

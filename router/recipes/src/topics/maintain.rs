@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::MutexGuard;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_metrics::BackgroundTask;
 use caucus_sync::Mutex;
 use tokio::time::Instant;
@@ -12,12 +12,12 @@ use super::trim::{TopicTrimmer, TrimProgress};
 use super::{Error, delete};
 
 /// Starts removing the messages beyond the retention policy, or all keys behind a tombstone.
-pub(super) fn start(frontend: &Frontend, topic: &str) {
-    let Some(turn) = TrimGuard::take(frontend, topic) else {
+pub(super) fn start(accessor: &Accessor, topic: &str) {
+    let Some(turn) = TrimGuard::take(accessor, topic) else {
         return;
     };
     // The task runs as the system principal, regardless of the publisher's permissions.
-    let (system, topic) = (frontend.as_system(), topic.to_owned());
+    let (system, topic) = (accessor.as_system(), topic.to_owned());
     tokio::spawn(async move {
         let (mut reserved, mut trimmer) = (Some(turn), TopicTrimmer::default());
         while let Some(turn) = reserved {
@@ -30,7 +30,7 @@ pub(super) fn start(frontend: &Frontend, topic: &str) {
 }
 
 pub(super) async fn run(
-    system: &Frontend,
+    system: &Accessor,
     topic: &str,
     trimmer: &mut TopicTrimmer,
 ) -> Result<(), Error> {
@@ -56,19 +56,19 @@ struct TrimmingTopics(Mutex<HashMap<String, bool>>);
 
 /// Reserves the trimming of a topic until dropped. Concurrent runs would only duplicate work.
 struct TrimGuard {
-    frontend: Frontend,
+    accessor: Accessor,
     topic: String,
     is_released: bool,
 }
 
 impl TrimGuard {
     /// Returns `None` if the topic is already being trimmed, and requests another run in that case.
-    fn take(frontend: &Frontend, topic: &str) -> Option<TrimGuard> {
-        let mut topics = trimming(frontend);
+    fn take(accessor: &Accessor, topic: &str) -> Option<TrimGuard> {
+        let mut topics = trimming(accessor);
         let is_running = topics.contains_key(topic);
         topics.insert(topic.to_owned(), is_running);
         (!is_running).then(|| TrimGuard {
-            frontend: frontend.clone(),
+            accessor: accessor.clone(),
             topic: topic.to_owned(),
             is_released: false,
         })
@@ -76,7 +76,7 @@ impl TrimGuard {
 
     /// Ends a run. Keeps the reservation if another run was requested, and releases it atomically otherwise.
     fn finish(mut self) -> Option<TrimGuard> {
-        let mut topics = trimming(&self.frontend);
+        let mut topics = trimming(&self.accessor);
         let repeats = topics.get_mut(&self.topic).is_some_and(std::mem::take);
         if !repeats {
             topics.remove(&self.topic);
@@ -90,12 +90,12 @@ impl TrimGuard {
 impl Drop for TrimGuard {
     fn drop(&mut self) {
         if !self.is_released {
-            trimming(&self.frontend).remove(&self.topic);
+            trimming(&self.accessor).remove(&self.topic);
         }
     }
 }
 
-fn trimming(frontend: &Frontend) -> MutexGuard<'_, HashMap<String, bool>> {
-    let TrimmingTopics(topics) = frontend.extension();
+fn trimming(accessor: &Accessor) -> MutexGuard<'_, HashMap<String, bool>> {
+    let TrimmingTopics(topics) = accessor.extension();
     topics.lock().expect("the mutex is not poisoned")
 }

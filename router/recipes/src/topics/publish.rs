@@ -1,6 +1,6 @@
 //! Publishes messages.
 
-use caucus_access::{ExecutedTxn, Frontend};
+use caucus_access::{Accessor, ExecutedTxn};
 use caucus_api::ProblemKind;
 use caucus_api::shard::{Put, Sequence};
 use caucus_api::txn::TxnBuilder;
@@ -26,14 +26,14 @@ pub struct Published {
 
 /// Publishes one or more messages at consecutive offsets, at most once per idempotency key.
 pub async fn publish(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     messages: Vec<Message>,
     name: Option<IdempotencyKey>,
     deadline: Instant,
 ) -> Result<Published, Error> {
     let count = messages.len() as u64;
-    let time_ms = (frontend.options().unix_ms)();
+    let time_ms = (accessor.options().unix_ms)();
     let batch = Batch { messages, time_ms }.encode_to_vec();
     let bytes = batch.len();
     let steps = TxnBuilder::new()
@@ -50,7 +50,7 @@ pub async fn publish(
         .add(&inside(topic, "b"), bytes as i64)
         .read(&inside(topic, "p"))
         .read(&inside(topic, "r"));
-    let mut done = append(frontend, topic, &steps, name, deadline).await?;
+    let mut done = append(accessor, topic, &steps, name, deadline).await?;
     let sequenced = done.sequenced(0);
     let published = Published {
         first: sequenced.first,
@@ -69,14 +69,14 @@ pub async fn publish(
             || policy
                 .is_some_and(|it| it.is_exceeded(published.last + 1, bytes, time_ms, &removed)))
     {
-        maintain::start(frontend, topic);
+        maintain::start(accessor, topic);
     }
     Ok(published)
 }
 
 /// Executes a publication, after the purge if it meets a tombstone. That refusal does not consume the idempotency key.
 async fn append(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     steps: &TxnBuilder,
     name: Option<IdempotencyKey>,
@@ -84,12 +84,12 @@ async fn append(
 ) -> Result<ExecutedTxn, Error> {
     let mut unexplained = 0;
     loop {
-        let done = frontend.execute(steps.clone(), name, deadline).await?;
+        let done = accessor.execute(steps.clone(), name, deadline).await?;
         // A purge can end before the wait begins. If that seems to happen twice, a counter is malformed.
         if done.problem.map(|it| it.kind()) != Some(ProblemKind::NotAnInteger) || unexplained == 2 {
             return Ok(done.possible()?);
         }
-        if !Box::pin(delete::wait_for_purge(frontend, topic, deadline)).await? {
+        if !Box::pin(delete::wait_for_purge(accessor, topic, deadline)).await? {
             unexplained += 1;
         }
     }

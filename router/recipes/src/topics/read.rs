@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::Item;
 use caucus_ring::Revision;
 use caucus_router::Listing;
@@ -32,7 +32,7 @@ pub struct TopicPage {
 
 /// Reads messages from `from`, until they reach the number or the bytes in `limits`.
 pub async fn page(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     from: StartOffset,
     generation: TopicGeneration,
@@ -40,10 +40,10 @@ pub async fn page(
     deadline: Instant,
 ) -> Result<TopicPage, Error> {
     loop {
-        let view = TopicView::read(frontend, topic, deadline).await?;
+        let view = TopicView::read(accessor, topic, deadline).await?;
         generation.check(view.generation)?;
         let offset = view.resolve(from)?;
-        match view.page(frontend, topic, offset, limits, deadline).await {
+        match view.page(accessor, topic, offset, limits, deadline).await {
             Err(error) if error.is_compacted() => {}
             read => return read,
         }
@@ -53,7 +53,7 @@ pub async fn page(
 impl TopicView {
     pub(super) async fn page(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         mut offset: u64,
         (limit, bytes_max): (usize, usize),
@@ -63,7 +63,7 @@ impl TopicView {
         while messages.len() < limit && bytes < bytes_max && offset < self.next {
             let count = limit - messages.len();
             let found = self
-                .messages(frontend, topic, offset, count, deadline)
+                .messages(accessor, topic, offset, count, deadline)
                 .await?;
             let Some(last) = found.last() else { break };
             offset = last.offset + 1;
@@ -82,14 +82,14 @@ impl TopicView {
     /// Reads up to `count` messages from an offset below `next`. The result is empty only if no later message is stored.
     pub(super) async fn messages(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         offset: u64,
         count: usize,
         deadline: Instant,
     ) -> Result<Vec<StoredMessage>, Error> {
         let mut messages = self
-            .batches(frontend, topic, offset, count, deadline)
+            .batches(accessor, topic, offset, count, deadline)
             .await?;
         messages.truncate(count);
         Ok(messages)
@@ -98,25 +98,25 @@ impl TopicView {
     /// Like [`messages`](Self::messages), but keeps the rest of the last batch, so that the next read needs no search.
     pub(super) async fn batches(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         offset: u64,
         count: usize,
         deadline: Instant,
     ) -> Result<Vec<StoredMessage>, Error> {
         let end = self.next.min(offset.saturating_add(count as u64));
-        let listing = self.listing(frontend, topic, offset..end, PAGE);
-        let mut items = frontend.list(&listing, Revision(0), deadline).await?.items;
+        let listing = self.listing(accessor, topic, offset..end, PAGE);
+        let mut items = accessor.list(&listing, Revision(0), deadline).await?.items;
         if items.first().is_none_or(|item| item.key != listing.start)
-            && let Some(earlier) = self.batch_before(frontend, topic, offset, deadline).await?
+            && let Some(earlier) = self.batch_before(accessor, topic, offset, deadline).await?
         {
             items.insert(0, earlier);
         }
         let mut messages = self.decode(topic, &items, offset)?;
         if messages.is_empty() && end < self.next {
             // A direct or interrupted deletion has left a hole.
-            let listing = self.listing(frontend, topic, end..self.next, 1);
-            let page = frontend.list(&listing, Revision(0), deadline).await?;
+            let listing = self.listing(accessor, topic, end..self.next, 1);
+            let page = accessor.list(&listing, Revision(0), deadline).await?;
             messages = self.decode(topic, &page.items, offset)?;
         }
         Ok(messages)
@@ -125,7 +125,7 @@ impl TopicView {
     /// Reads the last batch that starts before `offset`, if it is near enough to contain that offset.
     async fn batch_before(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         offset: u64,
         deadline: Instant,
@@ -136,14 +136,14 @@ impl TopicView {
         search_starts.push(offset.saturating_sub(MESSAGES_MAX as u64));
         search_starts.dedup();
         for from in search_starts.into_iter().filter(|from| *from < offset) {
-            let mut keys = self.listing(frontend, topic, from..offset, MESSAGES_MAX);
+            let mut keys = self.listing(accessor, topic, from..offset, MESSAGES_MAX);
             keys.keys_only = true;
             let mut start: Option<u64> = None;
             let visit = |item: Item| start = offset_of(topic, &item.key).or(start);
-            frontend.scan(keys, deadline, visit).await?;
+            accessor.scan(keys, deadline, visit).await?;
             if let Some(start) = start {
-                let listing = self.listing(frontend, topic, start..offset, 1);
-                let mut page = frontend.list(&listing, Revision(0), deadline).await?;
+                let listing = self.listing(accessor, topic, start..offset, 1);
+                let mut page = accessor.list(&listing, Revision(0), deadline).await?;
                 return Ok(page.items.pop());
             }
         }
@@ -153,7 +153,7 @@ impl TopicView {
     /// Returns a pinned listing at the revision of this view. After a broken pin, the caller must read a new view.
     fn listing(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         offsets: Range<u64>,
         limit: usize,
@@ -163,7 +163,7 @@ impl TopicView {
             end: messages_at(topic, offsets.end),
             limit,
             revision: Some(self.revision),
-            pin: Some(frontend.pin(self.revision)),
+            pin: Some(accessor.pin(self.revision)),
             ..Listing::default()
         }
     }

@@ -1,6 +1,6 @@
 //! The retention policy and the retention state of a topic.
 
-use caucus_access::{ExecutedTxn, Frontend};
+use caucus_access::{Accessor, ExecutedTxn};
 use caucus_api::shard::Record;
 use caucus_api::txn::TxnBuilder;
 use caucus_ring::Revision;
@@ -112,12 +112,12 @@ pub(super) fn status_reads(topic: &str) -> TxnBuilder {
 
 /// Takes the results of [`status_reads`], and returns the topic's status and its view.
 pub(super) async fn status_of(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     done: &mut ExecutedTxn,
     deadline: Instant,
 ) -> Result<(TopicStatus, TopicView), Error> {
-    let view = TopicView::of(frontend, topic, done, deadline).await?;
+    let view = TopicView::of(accessor, topic, done, deadline).await?;
     let [bytes, policy] = [2, 3].map(|at| done.record(at).filter(|_| !view.has_tombstone));
     let status = TopicStatus {
         generation: view.generation,
@@ -131,19 +131,19 @@ pub(super) async fn status_of(
 
 /// Returns the status of a topic.
 pub async fn show(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     deadline: Instant,
 ) -> Result<TopicStatus, Error> {
     let steps = status_reads(topic);
-    let mut done = frontend.execute(steps, None, deadline).await?;
-    Ok(status_of(frontend, topic, &mut done, deadline).await?.0)
+    let mut done = accessor.execute(steps, None, deadline).await?;
+    Ok(status_of(accessor, topic, &mut done, deadline).await?.0)
 }
 
 /// Sets the retention policy. Returns `None` if the topic's existence differs from `must_exist`. A topic exists from its
 /// first policy or message.
 pub async fn set_policy(
-    frontend: &Frontend,
+    accessor: &Accessor,
     topic: &str,
     policy: &Policy,
     must_exist: Option<bool>,
@@ -153,10 +153,10 @@ pub async fn set_policy(
     // An attempt repeats only if the topic was created or deleted meanwhile.
     loop {
         let steps = TxnBuilder::new().read(&inside(topic, "n")).read(&key);
-        let mut found = frontend.execute(steps, None, deadline).await?;
+        let mut found = accessor.execute(steps, None, deadline).await?;
         let (counter, previous) = (found.record(0), found.record(1));
         if is_tombstone(counter.as_ref()) {
-            delete::wait_for_purge(frontend, topic, deadline).await?;
+            delete::wait_for_purge(accessor, topic, deadline).await?;
             continue;
         }
         if must_exist == Some(counter.is_none() && previous.is_none()) {
@@ -167,15 +167,15 @@ pub async fn set_policy(
             .if_created(&key, previous.map_or(0, |record| record.create_revision))
             .put(&key, encode(policy, 0));
         // A policy is the way to shrink a topic that has filled its quota.
-        let frontend = match counter {
-            Some(_) => frontend.exempt_from_quotas(),
-            None => frontend.clone(),
+        let accessor = match counter {
+            Some(_) => accessor.exempt_from_quotas(),
+            None => accessor.clone(),
         };
         let topic = topic.to_owned();
         let attempt = Completion::new(async move {
-            let done = frontend.execute(steps, None, deadline).await?.possible()?;
+            let done = accessor.execute(steps, None, deadline).await?.possible()?;
             if done.held {
-                let trimmed = trim_all(&frontend, &topic, deadline).await;
+                let trimmed = trim_all(&accessor, &topic, deadline).await;
                 trimmed.map_err(Error::after_write)?;
             }
             Ok::<_, Error>(done.held.then_some(done.revision))
@@ -187,11 +187,11 @@ pub async fn set_policy(
 }
 
 /// Trims a topic to its limits, and leaves the rest to a task if that takes long.
-async fn trim_all(frontend: &Frontend, topic: &str, deadline: Instant) -> Result<(), Error> {
-    let system = frontend.as_system();
+async fn trim_all(accessor: &Accessor, topic: &str, deadline: Instant) -> Result<(), Error> {
+    let system = accessor.as_system();
     let steps = async {
         // Only the first step counts against the client's rate limit.
-        let (mut principal, mut trimmer) = (frontend, TopicTrimmer::default());
+        let (mut principal, mut trimmer) = (accessor, TopicTrimmer::default());
         while trimmer.step(principal, topic, deadline).await? == TrimProgress::Partial {
             principal = &system;
         }
@@ -199,7 +199,7 @@ async fn trim_all(frontend: &Frontend, topic: &str, deadline: Instant) -> Result
     };
     let trimmed = timeout_at(maintain::halfway_to(deadline), steps).await;
     if trimmed.is_err() {
-        maintain::start(frontend, topic);
+        maintain::start(accessor, topic);
     }
     trimmed.unwrap_or(Ok(()))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use caucus_access::{Frontend, Watches};
+use caucus_access::{Accessor, Watches};
 use caucus_planted as planted;
 use caucus_router::watch::{End, WatchUpdate};
 use tokio::time::Instant;
@@ -68,7 +68,7 @@ impl TopicPosition {
 
 /// Delivers all messages from an offset onward, once each and in order.
 pub struct Subscription {
-    frontend: Frontend,
+    accessor: Accessor,
     topic: String,
     /// The position that the client expects next.
     position: TopicPosition,
@@ -100,16 +100,16 @@ impl Stage {
 impl Subscription {
     /// Opens a subscription at `from`, which must be retained.
     pub async fn open(
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         from: StartOffset,
         deadline: Instant,
     ) -> Result<Subscription, Error> {
-        let view = TopicView::read(frontend, topic, deadline).await?;
+        let view = TopicView::read(accessor, topic, deadline).await?;
         let (generation, offset) = (view.generation, view.resolve(from)?);
         let position = TopicPosition { generation, offset };
         Ok(Subscription::new(
-            frontend,
+            accessor,
             topic,
             position,
             Stage::CatchUp(view, offset),
@@ -118,13 +118,13 @@ impl Subscription {
 
     /// Continues at a position, or with a gap if that position is gone. Another generation is read from `restart_at`.
     pub async fn resume(
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         mut position: TopicPosition,
         restart_at: u64,
         deadline: Instant,
     ) -> Result<Subscription, Error> {
-        let view = TopicView::read(frontend, topic, deadline).await?;
+        let view = TopicView::read(accessor, topic, deadline).await?;
         if position.generation.check(view.generation).is_ok()
             || planted::is(planted::TOPIC_GAP_HIDDEN)
         {
@@ -135,12 +135,12 @@ impl Subscription {
             }
         }
         let stage = Stage::catch_up(view, position, restart_at);
-        Ok(Subscription::new(frontend, topic, position, stage))
+        Ok(Subscription::new(accessor, topic, position, stage))
     }
 
-    fn new(frontend: &Frontend, topic: &str, position: TopicPosition, stage: Stage) -> Self {
+    fn new(accessor: &Accessor, topic: &str, position: TopicPosition, stage: Stage) -> Self {
         Subscription {
-            frontend: frontend.clone(),
+            accessor: accessor.clone(),
             topic: topic.to_owned(),
             position,
             stage,
@@ -171,22 +171,22 @@ impl Subscription {
 
     /// Awaits one call, and changes the state only afterwards.
     async fn step(&mut self) -> Result<(), Error> {
-        let (frontend, topic) = (&self.frontend, self.topic.as_str());
-        let deadline = Instant::now() + frontend.options().timeout;
+        let (accessor, topic) = (&self.accessor, self.topic.as_str());
+        let deadline = Instant::now() + accessor.options().timeout;
         match &mut self.stage {
             Stage::Restart => {
-                let view = TopicView::read(frontend, topic, deadline).await?;
+                let view = TopicView::read(accessor, topic, deadline).await?;
                 self.stage = Stage::catch_up(view, self.position, 0);
             }
             Stage::CatchUp(view, offset) if *offset < view.next => {
-                let read = view.batches(frontend, topic, *offset, READ_AHEAD, deadline);
+                let read = view.batches(accessor, topic, *offset, READ_AHEAD, deadline);
                 let messages = read.await?;
                 *offset = messages.last().map_or(view.next, |last| last.offset + 1);
                 self.ahead.extend(messages);
             }
             Stage::CatchUp(view, _) => {
                 let range = prefix_range(&inside(topic, "m/"));
-                let watches = watch_after(frontend, range, view.revision, deadline).await?;
+                let watches = watch_after(accessor, range, view.revision, deadline).await?;
                 self.stage = Stage::Follow(Box::new(watches), view.generation);
             }
             Stage::Follow(watches, generation) => match watches.next().await.update {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::placement::TimesQuery;
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
@@ -24,8 +24,8 @@ const CLOCK_SKEW_S_MAX: u64 = 2;
 
 /// Runs the sweep at once, and then at intervals. The first run ignores the age limits, because the clock of a machine that
 /// has just started may not be synchronized yet.
-pub async fn sweep_periodically(frontend: Frontend) {
-    let (system, cursor) = (frontend.as_system(), Mutex::new(None));
+pub async fn sweep_periodically(accessor: Accessor) {
+    let (system, cursor) = (accessor.as_system(), Mutex::new(None));
     let start = Instant::now();
     let sweep = || async {
         let purged = delete::purge_all(&system).await;
@@ -39,7 +39,7 @@ pub async fn sweep_periodically(frontend: Frontend) {
 }
 
 /// Checks the topics after `cursor`, and advances it. A failed topic waits for the next pass, so it cannot block the others.
-async fn trim_next_topics(system: &Frontend, cursor: &mut Option<String>) -> Result<(), String> {
+async fn trim_next_topics(system: &Accessor, cursor: &mut Option<String>) -> Result<(), String> {
     let (after, deadline) = (cursor.as_deref(), Instant::now() + system.options().timeout);
     let page = names::list(system, KIND, after, TOPICS_MAX, Freshness::Latest, deadline).await;
     let page = page.map_err(|error| error.to_string())?;
@@ -59,7 +59,7 @@ async fn trim_next_topics(system: &Frontend, cursor: &mut Option<String>) -> Res
 }
 
 /// Trims a topic whose oldest message may exceed the age limit. The check reads no messages.
-async fn trim_if_too_old(system: &Frontend, topic: &str) -> Result<(), Error> {
+async fn trim_if_too_old(system: &Accessor, topic: &str) -> Result<(), Error> {
     let deadline = Instant::now() + system.options().timeout;
     let mut found = system.execute(status_reads(topic), None, deadline).await?;
     let (status, view) = status_of(system, topic, &mut found, deadline).await?;

@@ -1,7 +1,7 @@
 //! Removes the batches that exceed a topic's retention policy. The reads are proportional to the removals.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::{Item, RangeRead};
 use caucus_api::txn::only;
 use caucus_ring::Revision;
@@ -42,7 +42,7 @@ impl TopicTrimmer {
     /// one commits.
     pub(super) async fn step(
         &mut self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         deadline: Instant,
     ) -> Result<TrimProgress, Error> {
@@ -51,8 +51,8 @@ impl TopicTrimmer {
             keys_only: true,
             ..RangeRead::default()
         });
-        let mut found = frontend.execute(reads, None, deadline).await?;
-        let (status, view) = status_of(frontend, topic, &mut found, deadline).await?;
+        let mut found = accessor.execute(reads, None, deadline).await?;
+        let (status, view) = status_of(accessor, topic, &mut found, deadline).await?;
         if view.has_tombstone {
             return Ok(TrimProgress::Tombstone);
         }
@@ -63,8 +63,8 @@ impl TopicTrimmer {
         // A stale retention state or a partial restore can leave an untrimmed topic with `first` above 0.
         let is_untrimmed = found.record(4).is_some();
         let from = if is_untrimmed { 0 } else { status.first };
-        let mut plan = TrimPlan::new(status, &view, (frontend.options().unix_ms)());
-        self.select(frontend, topic, from, &mut plan, deadline)
+        let mut plan = TrimPlan::new(status, &view, (accessor.options().unix_ms)());
+        self.select(accessor, topic, from, &mut plan, deadline)
             .await?;
         // Without a message, the stored state would look stale again.
         let repairs = view.needs_repair && plan.after.first < view.next;
@@ -78,8 +78,8 @@ impl TopicTrimmer {
             steps = steps.remove(key);
         }
         steps = steps.put(&state, encode(&plan.after, 0));
-        let frontend = frontend.exempt_from_quotas();
-        let done = frontend.execute(steps, None, deadline).await?.possible()?;
+        let accessor = accessor.exempt_from_quotas();
+        let done = accessor.execute(steps, None, deadline).await?.possible()?;
         match done.held && !plan.is_exceeded() {
             true => Ok(TrimProgress::Complete),
             false => Ok(TrimProgress::Partial),
@@ -89,7 +89,7 @@ impl TopicTrimmer {
     /// Passes the batches from an offset to the plan until it is complete. Each further page doubles the batches read.
     async fn select(
         &mut self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         from: u64,
         plan: &mut TrimPlan,
@@ -104,7 +104,7 @@ impl TopicTrimmer {
         };
         let mut listed = 0;
         while listing.limit > 0 && listing.start < listing.end {
-            let page = frontend.list(&listing, Revision(0), deadline).await?;
+            let page = accessor.list(&listing, Revision(0), deadline).await?;
             listed += page.items.len().max(1);
             let batches = page
                 .items

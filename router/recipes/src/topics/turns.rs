@@ -5,7 +5,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{CombinedTxn, Frontend, LatchedUpdate};
+use caucus_access::{Accessor, CombinedTxn, LatchedUpdate};
 use caucus_router::{Outcome, Reason};
 use caucus_sync::Mutex;
 use tokio::sync::oneshot;
@@ -42,7 +42,7 @@ type ConsumerQueueId = (Bytes, bool);
 struct ConsumerQueues(Mutex<BTreeMap<ConsumerQueueId, VecDeque<QueuedChange>>>);
 
 struct QueuedChange {
-    caller: Frontend,
+    caller: Accessor,
     change: Box<ChangeFn>,
     deadline: Instant,
     /// The error that the request takes at its deadline. No later write includes the request.
@@ -81,24 +81,24 @@ impl QueuedChange {
 
 /// Updates a consumer. `change` receives the state after the router's earlier requests, and may run several times.
 pub(super) async fn modify(
-    frontend: &Frontend,
+    accessor: &Accessor,
     (topic, name): (&str, &str),
     deadline: Instant,
     change: impl Fn(&mut Consumer, TopicView) -> Result<ConsumerChange, Error> + Send + Sync + 'static,
 ) -> ConsumerResult {
-    frontend
+    accessor
         .admit_shared_read(state_reads(topic, name), deadline)
         .await?;
     let (reply, response) = oneshot::channel();
     let timeout_error = Arc::new(Mutex::new(Some(timed_out(Outcome::NotApplied))));
     let request = QueuedChange {
-        caller: frontend.clone(),
+        caller: accessor.clone(),
         change: Box::new(change),
         deadline,
         timeout_error: timeout_error.clone(),
         reply,
     };
-    enqueue(frontend, topic, name, request);
+    enqueue(accessor, topic, name, request);
     if let Ok(Ok(result)) = timeout_at(deadline + ERROR_GRACE, response).await {
         return result;
     }
@@ -106,10 +106,10 @@ pub(super) async fn modify(
     Err(error.unwrap_or_else(|| timed_out(Outcome::Unknown)))
 }
 
-fn enqueue(frontend: &Frontend, topic: &str, name: &str, request: QueuedChange) {
+fn enqueue(accessor: &Accessor, topic: &str, name: &str, request: QueuedChange) {
     let key = key(topic, name);
-    let id = (key.clone(), frontend.may_latch(&key));
-    let mut queues = lock(&frontend.extension::<ConsumerQueues>().0);
+    let id = (key.clone(), accessor.may_latch(&key));
+    let mut queues = lock(&accessor.extension::<ConsumerQueues>().0);
     if let Some(queue) = queues.get_mut(&id) {
         if queue.len() == queue.capacity() {
             queue.retain(|it| !it.reply.is_closed());
@@ -120,7 +120,7 @@ fn enqueue(frontend: &Frontend, topic: &str, name: &str, request: QueuedChange) 
     queues.insert(id.clone(), VecDeque::from([request]));
     drop(queues);
     let turns = ConsumerTurns {
-        system: frontend.as_system(),
+        system: accessor.as_system(),
         topic: topic.to_owned(),
         name: name.to_owned(),
         id,
@@ -131,7 +131,7 @@ fn enqueue(frontend: &Frontend, topic: &str, name: &str, request: QueuedChange) 
 
 /// The task that serves one queue, so that a cancelled request cannot interrupt the write of others.
 struct ConsumerTurns {
-    system: Frontend,
+    system: Accessor,
     topic: String,
     name: String,
     id: ConsumerQueueId,

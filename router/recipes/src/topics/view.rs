@@ -1,7 +1,7 @@
 //! The generation and the offsets of a topic at one revision.
 
 use bytes::Bytes;
-use caucus_access::{ExecutedTxn, Frontend};
+use caucus_access::{Accessor, ExecutedTxn};
 use caucus_api::shard::Record;
 use caucus_api::shard::compare::Target;
 use caucus_api::txn::TxnBuilder;
@@ -73,7 +73,7 @@ impl TopicView {
 
     /// Takes the results of [`reads`](Self::reads).
     pub(super) async fn of(
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         done: &mut ExecutedTxn,
         deadline: Instant,
@@ -94,7 +94,7 @@ impl TopicView {
             view.retention
                 .may_be_stale(view.trimmed_at, view.generation, view.next);
         if view.needs_repair {
-            let first = Box::pin(view.oldest_offset(frontend, topic, deadline)).await?;
+            let first = Box::pin(view.oldest_offset(accessor, topic, deadline)).await?;
             if first < view.retention.first {
                 view.retention = RetentionState {
                     first,
@@ -108,7 +108,7 @@ impl TopicView {
     /// Returns the offset of the oldest stored message, or `next` if there is none.
     async fn oldest_offset(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         deadline: Instant,
     ) -> Result<u64, Error> {
@@ -122,19 +122,19 @@ impl TopicView {
             keys_only: true,
             ..Listing::default()
         };
-        let page = frontend.list(&listing, Revision(0), deadline).await?;
+        let page = accessor.list(&listing, Revision(0), deadline).await?;
         let oldest = page.items.first().and_then(|it| offset_of(topic, &it.key));
         Ok(oldest.unwrap_or(self.next))
     }
 
     pub(super) async fn read(
-        frontend: &Frontend,
+        accessor: &Accessor,
         topic: &str,
         deadline: Instant,
     ) -> Result<TopicView, Error> {
         let steps = TopicView::reads(topic);
-        let mut done = frontend.execute(steps, None, deadline).await?;
-        TopicView::of(frontend, topic, &mut done, deadline).await
+        let mut done = accessor.execute(steps, None, deadline).await?;
+        TopicView::of(accessor, topic, &mut done, deadline).await
     }
 
     /// Resolves a start offset, which must be retained or the next one.

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::{Condition, Delete, Put, Revisions, Unit, Write};
 use caucus_api::{ConditionKind, OutcomeKind, WriteAction};
 use caucus_ring::Revision;
-use caucus_router::{Error, LeaseError, Op, OpAnswer, Reason};
+use caucus_router::{BatchOpResponse, Error, LeaseError, Op, Reason};
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -19,7 +19,7 @@ const CONCURRENT_MAX: usize = 32;
 
 /// Looks up the leases of the records to restore.
 pub(super) async fn live_leases(
-    frontend: &Frontend,
+    accessor: &Accessor,
     differences: &[ChangedKey],
     deadline: Instant,
 ) -> Result<LiveLeases, Error> {
@@ -32,7 +32,7 @@ pub(super) async fn live_leases(
         .collect();
     let mut live = LiveLeases::new();
     for ids in Vec::from_iter(ids).chunks(CONCURRENT_MAX) {
-        for lease in join_all(ids.iter().map(|id| frontend.lease(*id, deadline))).await {
+        for lease in join_all(ids.iter().map(|id| accessor.lease(*id, deadline))).await {
             match lease {
                 Ok(lease) => _ = live.insert(lease.id, lease.grant.0),
                 Err(LeaseError::NotFound | LeaseError::Exists) => {}
@@ -45,17 +45,17 @@ pub(super) async fn live_leases(
 
 /// Executes the steps, and changes the action of each step that could not be applied.
 pub(super) async fn execute(
-    frontend: &Frontend,
+    accessor: &Accessor,
     steps: &mut [UndoStep],
     deadline: Instant,
 ) -> Result<(), Error> {
     // Other steps may have been applied when one fails.
-    let executed = write_all(frontend, steps, deadline).await;
+    let executed = write_all(accessor, steps, deadline).await;
     executed.map_err(after_write)
 }
 
 async fn write_all(
-    frontend: &Frontend,
+    accessor: &Accessor,
     steps: &mut [UndoStep],
     deadline: Instant,
 ) -> Result<(), Error> {
@@ -65,8 +65,8 @@ async fn write_all(
         writing.partition(|step| step.target.as_ref().is_some_and(|record| record.lease != 0));
     let ops = plain.iter().map(|step| Op::Write(write_of(step))).collect();
     let mut rejected = Vec::new();
-    for (step, answer) in plain.into_iter().zip(frontend.batch(ops, deadline).await) {
-        if !matches!(answer?, OpAnswer::Written(written) if written.outcome.kind() != OutcomeKind::ConditionFailed)
+    for (step, response) in plain.into_iter().zip(accessor.batch(ops, deadline).await) {
+        if !matches!(response?, BatchOpResponse::Written(written) if written.outcome.kind() != OutcomeKind::ConditionFailed)
         {
             rejected.push(step);
         }
@@ -74,7 +74,7 @@ async fn write_all(
     for steps in leased.chunks_mut(CONCURRENT_MAX) {
         let writes = steps
             .iter_mut()
-            .map(|step| write_leased(frontend, step, deadline));
+            .map(|step| write_leased(accessor, step, deadline));
         join_all(writes)
             .await
             .into_iter()
@@ -83,7 +83,7 @@ async fn write_all(
     for steps in rejected.chunks_mut(CONCURRENT_MAX) {
         let checks = steps
             .iter_mut()
-            .map(|step| check_conflict(frontend, step, deadline));
+            .map(|step| check_conflict(accessor, step, deadline));
         join_all(checks)
             .await
             .into_iter()
@@ -93,13 +93,13 @@ async fn write_all(
 }
 
 async fn write_leased(
-    frontend: &Frontend,
+    accessor: &Accessor,
     step: &mut UndoStep,
     deadline: Instant,
 ) -> Result<(), Error> {
-    match frontend.write(write_of(step), None, deadline).await {
+    match accessor.write(write_of(step), None, deadline).await {
         Ok(written) if written.outcome.kind() == OutcomeKind::ConditionFailed => {
-            check_conflict(frontend, step, deadline).await
+            check_conflict(accessor, step, deadline).await
         }
         Err(error) if error.reason == Reason::LeaseNotFound => {
             step.action = UndoAction::SkipEndedLease;
@@ -111,11 +111,11 @@ async fn write_leased(
 
 /// Handles a failed condition. A key that is already in its target state, as after a retry, is not a conflict.
 async fn check_conflict(
-    frontend: &Frontend,
+    accessor: &Accessor,
     step: &mut UndoStep,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let current = frontend
+    let current = accessor
         .get(step.key.clone(), false, Revision(0), deadline)
         .await?;
     if !is_same(current.record.as_ref(), step.target.as_ref()) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::{Item, Record};
 use caucus_ring::Revision;
 use caucus_router::{Listing, Page, Reason};
@@ -44,15 +44,15 @@ impl UndoComparison {
     /// Returns the differences of one page in key order, and the start of the next page.
     pub(super) async fn page(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         cursor: UndoCursor,
         deadline: Instant,
     ) -> Result<(Vec<ChangedKey>, Option<UndoCursor>), Error> {
         if self.target > self.base {
-            frontend.check_granted(self.target, deadline).await?;
+            accessor.check_granted(self.target, deadline).await?;
             return Err(Error::TargetAboveBase);
         }
-        let restored = frontend.restored_at(deadline).await?;
+        let restored = accessor.restored_at(deadline).await?;
         if self.target.0 < restored {
             return Err(Error::Restored(restored));
         }
@@ -65,10 +65,10 @@ impl UndoComparison {
             false => (self.target, self.base),
         };
         let mut first = self
-            .list(frontend, &start, &self.end, dense, deadline)
+            .list(accessor, &start, &self.end, dense, deadline)
             .await?;
         let end = first.next.as_ref().unwrap_or(&self.end);
-        let second = self.list(frontend, &start, end, sparse, deadline).await?;
+        let second = self.list(accessor, &start, end, sparse, deadline).await?;
         let next = match second.next {
             Some(start) => {
                 first.items.retain(|item| item.key < start);
@@ -91,7 +91,7 @@ impl UndoComparison {
 
     async fn list(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         start: &Bytes,
         end: &Bytes,
         revision: Revision,
@@ -102,10 +102,10 @@ impl UndoComparison {
             end: end.clone(),
             limit: self.limit,
             revision: Some(revision),
-            below_floor: frontend.may_undo_below_floor(),
+            below_floor: accessor.may_undo_below_floor(),
             ..Listing::default()
         };
-        let page = frontend.list(&listing, Revision(0), deadline).await;
+        let page = accessor.list(&listing, Revision(0), deadline).await;
         page.map_err(|error| match error.reason {
             Reason::Compacted { revision } => Error::Compacted {
                 revision,

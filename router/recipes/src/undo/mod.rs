@@ -16,7 +16,7 @@ mod moment;
 mod plan;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_ring::Revision;
 use caucus_router::Completion;
 use tokio::time::Instant;
@@ -89,13 +89,13 @@ pub enum Error {
 ///
 /// A revision cannot be read, or a write has failed. Other steps may have been applied in the latter case.
 pub async fn page(
-    frontend: &Frontend,
+    accessor: &Accessor,
     request: UndoRequest,
     deadline: Instant,
 ) -> Result<UndoOutcome, Error> {
     let base = match request.base {
         Some(revision) => revision,
-        None => frontend.granted(deadline).await?,
+        None => accessor.granted(deadline).await?,
     };
     let comparison = UndoComparison {
         end: request.end,
@@ -103,14 +103,14 @@ pub async fn page(
         base,
         limit: request.limit,
     };
-    let revisions_kept = frontend.revisions_kept(deadline).await?;
-    let (differences, next) = comparison.page(frontend, request.cursor, deadline).await?;
-    let leases = apply::live_leases(frontend, &differences, deadline).await?;
+    let revisions_kept = accessor.revisions_kept(deadline).await?;
+    let (differences, next) = comparison.page(accessor, request.cursor, deadline).await?;
+    let leases = apply::live_leases(accessor, &differences, deadline).await?;
     let mut steps = plan::steps(differences, &leases, request.detaches_ended_leases);
     if !request.is_dry_run {
-        let frontend = frontend.clone();
+        let accessor = accessor.clone();
         let page = async move {
-            let executed = apply::execute(&frontend, &mut steps, deadline).await;
+            let executed = apply::execute(&accessor, &mut steps, deadline).await;
             executed.map(|()| steps)
         };
         steps = Completion::new(page).await?;

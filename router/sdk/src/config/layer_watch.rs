@@ -8,7 +8,7 @@ use hyper::Method;
 
 use super::store::{prefix_url, refusal};
 use super::{ConfigOrigin, ConfigState, StoredValue};
-use crate::{Ask, Endpoints, Error, ResumingStream, encoded};
+use crate::{ApiRequest, Endpoints, Error, ResumingStream, encoded};
 
 /// The limits of a state, which are those of a node's merged read.
 const VALUES_MAX: usize = 10_000;
@@ -29,8 +29,11 @@ impl LayerSource {
     }
 
     /// Reads linearizably. `limit` sets the retry limit of a request.
-    pub(super) async fn read(&self, limit: impl Fn(Ask) -> Ask) -> Result<ConfigState, Error> {
-        let request = limit(Ask::new(Method::GET, self.merged_url() + "&raw"));
+    pub(super) async fn read(
+        &self,
+        limit: impl Fn(ApiRequest) -> ApiRequest,
+    ) -> Result<ConfigState, Error> {
+        let request = limit(ApiRequest::new(Method::GET, self.merged_url() + "&raw"));
         let merged = self.endpoints.send_for(&request).await?;
         ConfigState::decode(merged, ConfigOrigin::Linearizable)
     }
@@ -38,7 +41,7 @@ impl LayerSource {
     /// Reads from the first endpoint that can serve the layers without a quorum.
     pub(super) async fn read_serializable(&self) -> Result<ConfigState, Error> {
         let url = self.merged_url() + "&raw&consistency=serializable";
-        let request = Ask::new(Method::GET, url).retry_rounds(1);
+        let request = ApiRequest::new(Method::GET, url).retry_rounds(1);
         let merged = self.endpoints.send_for(&request).await?;
         ConfigState::decode(merged, ConfigOrigin::Serializable)
     }

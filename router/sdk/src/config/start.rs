@@ -10,7 +10,7 @@ use super::layer_watch::{LayerSource, LayerWatch};
 use super::local_copy::LocalCopy;
 use super::store::{prefix_url, refusal};
 use super::{ConfigOrigin, ConfigState, LiveConfig};
-use crate::{Ask, Endpoints, Error};
+use crate::{ApiRequest, Endpoints, Error};
 
 /// The codes with which a node or a proxy denies access.
 const DENIALS: [&str; 4] = [
@@ -106,9 +106,9 @@ impl LayersRequest {
     }
 
     /// A client that has a copy does not wait for its cluster beyond the timeout.
-    fn retry_limit(&self, has_copy: bool) -> impl Fn(Ask) -> Ask + Copy + use<> {
+    fn retry_limit(&self, has_copy: bool) -> impl Fn(ApiRequest) -> ApiRequest + Copy + use<> {
         let limit = self.source.endpoints.timeout();
-        move |request: Ask| match has_copy {
+        move |request: ApiRequest| match has_copy {
             true => request.retry_for(limit),
             false => request,
         }
@@ -119,7 +119,9 @@ impl LayersRequest {
         let (endpoints, limit) = (&self.source.endpoints, self.retry_limit(has_copy));
         // A watch retries without a limit, so a small read detects an outage.
         let url = prefix_url(&self.source.layers[0])? + "?limit=1";
-        endpoints.send(&limit(Ask::new(Method::GET, url))).await?;
+        endpoints
+            .send(&limit(ApiRequest::new(Method::GET, url)))
+            .await?;
         let mut watch = LayerWatch::new(&self.source)?;
         match timeout(endpoints.timeout(), watch.next()).await {
             Ok(state) => Ok((state?, Some(watch))),

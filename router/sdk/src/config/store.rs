@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use super::state::is_embedded;
 use super::{ConfigEdits, LayersRequest, RollbackOptions, StoredValue};
 use crate::endpoints::none_if;
-use crate::{Ask, Client, Error, Problem, encoded};
+use crate::{ApiRequest, Client, Error, Problem, encoded};
 
 /// The largest page that a node returns.
 const PAGE_MAX: usize = 1000;
@@ -146,7 +146,7 @@ impl ConfigStore {
             let detail = format!("a publication may have at most {limit} bytes in base64");
             return Err(refusal("body_too_large", detail));
         }
-        let request = Ask::new(Method::POST, "/v1/config".to_owned());
+        let request = ApiRequest::new(Method::POST, "/v1/config".to_owned());
         self.write(request.body(body)).await
     }
 
@@ -163,7 +163,7 @@ impl ConfigStore {
         parameters.extend(texts.map(|(name, text)| format!("{name}={}", encoded(text))));
         parameters.extend(options.if_version.map(|it| format!("if_version={it}")));
         let url = format!("{}?{}", value_url(path)?, parameters.join("&"));
-        self.write(Ask::new(Method::POST, url)).await
+        self.write(ApiRequest::new(Method::POST, url)).await
     }
 
     /// Starts a request for the merged values of prefixes, or *layers*. Later layers override earlier ones.
@@ -174,7 +174,7 @@ impl ConfigStore {
     }
 
     /// Returns a read with the store's consistency.
-    fn read_request(&self, url: &str, parameters: impl IntoIterator<Item = String>) -> Ask {
+    fn read_request(&self, url: &str, parameters: impl IntoIterator<Item = String>) -> ApiRequest {
         let mut parameters = Vec::from_iter(parameters);
         match self.consistency {
             ConfigReadConsistency::Linearizable => {}
@@ -184,7 +184,7 @@ impl ConfigStore {
         }
         let separator = if parameters.is_empty() { "" } else { "?" };
         let url = format!("{url}{separator}{}", parameters.join("&"));
-        Ask::new(Method::GET, url)
+        ApiRequest::new(Method::GET, url)
     }
 
     async fn read<T: DeserializeOwned>(
@@ -196,7 +196,7 @@ impl ConfigStore {
         self.client.endpoints().send_for(&request).await
     }
 
-    async fn write<T: DeserializeOwned>(&self, request: Ask) -> Result<T, Error> {
+    async fn write<T: DeserializeOwned>(&self, request: ApiRequest) -> Result<T, Error> {
         let response = self.client.once_for_text(request).await?;
         self.client.endpoints().read(response.get().as_bytes())
     }

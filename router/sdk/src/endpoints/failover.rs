@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::heartbeat::BlockingCall;
 use super::hinted::HintedAttempt;
-use super::{Ask, EndpointFailure, Endpoints, Error, RetryState};
+use super::{ApiRequest, EndpointFailure, Endpoints, Error, RetryState};
 use crate::clock;
 use crate::liveness::{ISOLATED, UNRESPONSIVE};
 
@@ -36,22 +36,22 @@ enum FailoverAttempt {
 
 impl Endpoints {
     /// Sends a request, and retries transient failures at the endpoints in turn until the timeout passes. A request that
-    /// was already sent is repeated only if it is a read or [repeatable](Ask::repeatable).
-    pub async fn send(&self, request: &Ask) -> Result<Bytes, Error> {
+    /// was already sent is repeated only if it is a read or [repeatable](ApiRequest::repeatable).
+    pub async fn send(&self, request: &ApiRequest) -> Result<Bytes, Error> {
         self.send_each(|| request.clone()).await
     }
 
     /// Like [`send`](Self::send). `build` is called again after each attempt that a node has refused or may still be
     /// executing. After a broken or silent connection, and after a node that has sent heartbeats fails, the same request is
     /// sent again.
-    pub async fn send_each(&self, build: impl FnMut() -> Ask) -> Result<Bytes, Error> {
+    pub async fn send_each(&self, build: impl FnMut() -> ApiRequest) -> Result<Bytes, Error> {
         self.send_with(&mut RetryState::new(), build).await
     }
 
     pub(super) async fn send_with(
         &self,
         retries: &mut RetryState,
-        mut build: impl FnMut() -> Ask,
+        mut build: impl FnMut() -> ApiRequest,
     ) -> Result<Bytes, Error> {
         let mut request = build();
         if request.method != Method::GET && !self.starting_watches.is_closed() {
@@ -95,7 +95,7 @@ impl Endpoints {
     }
 
     /// Like [`send`](Self::send), but returns the response with its body unread.
-    pub async fn download(&self, request: &Ask) -> Result<Response<Incoming>, Error> {
+    pub async fn download(&self, request: &ApiRequest) -> Result<Response<Incoming>, Error> {
         let mut retries = RetryState::new();
         loop {
             let index = self.in_use();
@@ -120,16 +120,16 @@ impl Endpoints {
     async fn monitored_attempt(
         &self,
         index: usize,
-        request: &Ask,
+        request: &ApiRequest,
         call: &mut BlockingCall,
         is_unknown: &mut bool,
     ) -> FailoverAttempt {
         let limit = self.timeout.saturating_add(request.wait);
         let timed_out = |limit: Duration, unsent| {
-            self.no_answer(index, format!("no response within {limit:?}"), unsent)
+            self.no_response(index, format!("no response within {limit:?}"), unsent)
         };
         let skipped = |reason: &str| {
-            FailoverAttempt::Abandoned(self.no_answer(index, reason.to_owned(), true))
+            FailoverAttempt::Abandoned(self.no_response(index, reason.to_owned(), true))
         };
         let started = Instant::now();
         // A frozen node executes a buffered write when it resumes, so a write is only sent to a node that responds.
@@ -160,7 +160,7 @@ impl Endpoints {
             outcome = self.resend(index, request, left, is_unknown), if may_resend => FailoverAttempt::Ended(outcome),
             // Any other request has an unknown outcome once it is abandoned, so it gets its full timeout.
             reason = self.liveness.failure(index), if request.is_repeatable() => {
-                FailoverAttempt::Abandoned(self.no_answer(index, reason.to_owned(), false))
+                FailoverAttempt::Abandoned(self.no_response(index, reason.to_owned(), false))
             }
         }
     }
@@ -171,7 +171,7 @@ impl Endpoints {
     async fn resend(
         &self,
         index: usize,
-        request: &Ask,
+        request: &ApiRequest,
         limit: Duration,
         is_unknown: &mut bool,
     ) -> Result<Bytes, EndpointFailure> {
@@ -231,7 +231,7 @@ impl Endpoints {
     /// single endpoint receives the keepalive again, on a new connection.
     pub async fn keep_alive(&self, lease: &str, ttl: Duration) -> Result<Bytes, Error> {
         let path = format!("/v1/leases/{}/keepalive", crate::encoded(lease));
-        let request = Ask::new(Method::POST, path);
+        let request = ApiRequest::new(Method::POST, path);
         let validate = |body: &[u8]| self.read::<LeaseAlive>(body).map(drop);
         self.hedge(&request, ttl, validate).await
     }
@@ -239,7 +239,7 @@ impl Endpoints {
     /// Sends a request by the rules of [`keep_alive`](Self::keep_alive). A response counts only if `validate` accepts it.
     pub(crate) async fn hedge(
         &self,
-        request: &Ask,
+        request: &ApiRequest,
         ttl: Duration,
         validate: impl Fn(&[u8]) -> Result<(), Error>,
     ) -> Result<Bytes, Error> {

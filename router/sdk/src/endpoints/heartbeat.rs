@@ -15,7 +15,7 @@ use hyper_util::client::legacy::ResponseFuture;
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 
-use super::{ANSWER_BYTES_MAX, Ask, EndpointFailure, Endpoints, Error};
+use super::{ANSWER_BYTES_MAX, ApiRequest, EndpointFailure, Endpoints, Error};
 
 const HEADER: &str = "caucus-heartbeats";
 const ENVELOPE: &str = "application/vnd.caucus.envelope";
@@ -77,7 +77,7 @@ impl Endpoints {
     pub(super) async fn blocking_exchange(
         &self,
         index: usize,
-        request: &Ask,
+        request: &ApiRequest,
         limit: Duration,
         call: &mut BlockingCall,
     ) -> Result<Bytes, EndpointFailure> {
@@ -96,7 +96,7 @@ impl Endpoints {
             return Err(self.silent(index, call, silence_max).into());
         };
         let response = response
-            .map_err(|error| self.no_answer(index, root_cause(&error), error.is_connect()))?;
+            .map_err(|error| self.no_response(index, root_cause(&error), error.is_connect()))?;
         self.liveness.record(index);
         let (mut head, body) = response.into_parts();
         let is_envelope = head
@@ -106,7 +106,8 @@ impl Endpoints {
         let read = self.read_body(index, request, body, is_envelope, call);
         let mut body = read.await?;
         if is_envelope {
-            let invalid = || self.no_answer(index, "the envelope is incomplete".to_owned(), false);
+            let invalid =
+                || self.no_response(index, "the envelope is incomplete".to_owned(), false);
             (head, body) = open_envelope(&body).ok_or_else(invalid)?;
         }
         self.observe_head(index, request, &head.headers);
@@ -120,7 +121,7 @@ impl Endpoints {
     async fn read_body(
         &self,
         index: usize,
-        request: &Ask,
+        request: &ApiRequest,
         body: Incoming,
         is_envelope: bool,
         call: &mut BlockingCall,
@@ -134,7 +135,7 @@ impl Endpoints {
             let Some(frame) = frame else {
                 return Ok(read.into());
             };
-            let frame = frame.map_err(|error| self.no_answer(index, error.to_string(), false))?;
+            let frame = frame.map_err(|error| self.no_response(index, error.to_string(), false))?;
             let data = frame.into_data().unwrap_or_default();
             self.liveness.record(index);
             if is_envelope && read.is_empty() {
@@ -158,7 +159,7 @@ impl Endpoints {
 
     fn silent(&self, index: usize, call: &mut BlockingCall, limit: Duration) -> Error {
         call.current.is_silent = true;
-        self.no_answer(index, format!("no heartbeat in {limit:?}"), false)
+        self.no_response(index, format!("no heartbeat in {limit:?}"), false)
     }
 
     /// Completes when `limit` has passed and the endpoint confirms that it sends heartbeats. A proxy can withhold them,
@@ -177,7 +178,7 @@ impl Endpoints {
 
     /// Returns `None` if no node responds.
     async fn sends_heartbeats(&self, index: usize) -> Option<bool> {
-        let probe = Ask::new(Method::GET, "/healthz".to_owned());
+        let probe = ApiRequest::new(Method::GET, "/healthz".to_owned());
         let probe = probe.own_header(HEADER.parse().ok()?, "true");
         let mut probe = self.http_request(&self.bases[index], &probe, None).ok()?;
         probe.headers_mut().remove(hyper::header::AUTHORIZATION);

@@ -8,7 +8,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::{HeaderMap, Method};
 use tokio::time::{Instant, timeout};
 
-use super::{ANSWER_BYTES_MAX, Ask, EndpointFailure, Endpoints};
+use super::{ANSWER_BYTES_MAX, ApiRequest, EndpointFailure, Endpoints};
 use crate::connector::HttpClient;
 use crate::hints::{HintPolicy, Hints};
 use crate::liveness::{FRESH, PROBE_BYTES_MAX};
@@ -48,7 +48,7 @@ impl Endpoints {
     }
 
     /// Stores the hint of a response, and starts the probes that it requires.
-    pub(super) fn learn_hint(&self, index: usize, request: &Ask, headers: &HeaderMap) {
+    pub(super) fn learn_hint(&self, index: usize, request: &ApiRequest, headers: &HeaderMap) {
         let hint = headers.get(Hints::HINT_HEADER).map(|hint| hint.to_str());
         let (Some(key), Some(Ok(hint))) = (&request.key, hint) else {
             return;
@@ -65,7 +65,7 @@ impl Endpoints {
     }
 
     /// Sends a repeatable request to the hinted endpoint of its key, unless that endpoint is in use.
-    pub(super) async fn follow_hint(&self, request: &Ask) -> HintedAttempt {
+    pub(super) async fn follow_hint(&self, request: &ApiRequest) -> HintedAttempt {
         let key = request.key.as_ref().filter(|_| request.is_repeatable());
         let index = key.and_then(|key| lock(&self.hints).route(key.as_bytes()));
         let Some(index) = index.filter(|index| *index != self.in_use()) else {
@@ -87,7 +87,7 @@ impl Endpoints {
     async fn hinted_exchange(
         &self,
         index: usize,
-        request: &Ask,
+        request: &ApiRequest,
         limit: Duration,
         is_sent: &mut bool,
     ) -> Option<Result<Bytes, EndpointFailure>> {

@@ -16,7 +16,7 @@ pub struct BadHeader(String);
 
 /// An HTTP request to the cluster.
 #[derive(Debug, Clone)]
-pub struct Ask {
+pub struct ApiRequest {
     pub(super) method: Method,
     pub(super) path: String,
     pub(super) headers: HeaderMap,
@@ -36,10 +36,10 @@ pub struct Ask {
     pub(super) node_specific: Option<&'static str>,
 }
 
-impl Ask {
+impl ApiRequest {
     /// Creates a request without a body or headers.
-    pub fn new(method: Method, path: String) -> Ask {
-        Ask {
+    pub fn new(method: Method, path: String) -> ApiRequest {
+        ApiRequest {
             method,
             path,
             headers: HeaderMap::new(),
@@ -56,14 +56,14 @@ impl Ask {
         }
     }
 
-    pub(crate) fn post(path: String, json: &impl Serialize) -> Ask {
+    pub(crate) fn post(path: String, json: &impl Serialize) -> ApiRequest {
         let body = serde_json::to_vec(json).expect("the body serializes to JSON");
-        Ask::new(Method::POST, path).body(body)
+        ApiRequest::new(Method::POST, path).body(body)
     }
 
     /// Marks the request as idempotent, so that it is retried after a transient failure.
     #[must_use]
-    pub fn repeatable(mut self) -> Ask {
+    pub fn repeatable(mut self) -> ApiRequest {
         self.repeatable = true;
         self
     }
@@ -71,7 +71,7 @@ impl Ask {
     /// Sends the write once without its idempotency key if the group's table of keys is full and no attempt can have been
     /// applied. The key must be newly generated, because another request may have been applied under any other key.
     #[must_use]
-    pub fn with_key_fallback(mut self) -> Ask {
+    pub fn with_key_fallback(mut self) -> ApiRequest {
         self.has_key_fallback = true;
         self
     }
@@ -79,13 +79,13 @@ impl Ask {
     /// Replaces the idempotency key after `unavailable` or `deadline` if no attempt can have been applied, for a write whose
     /// key selects the group of its lease or its recorded response. The key must be newly generated.
     #[must_use]
-    pub fn with_replaceable_key(mut self) -> Ask {
+    pub fn with_replaceable_key(mut self) -> ApiRequest {
         self.has_replaceable_key = true;
         self
     }
 
     /// Returns the request after this number of replacements of its idempotency key, if the request allows them.
-    pub(super) fn after_key_replacements(self, count: u32) -> Ask {
+    pub(super) fn after_key_replacements(self, count: u32) -> ApiRequest {
         if !self.has_replaceable_key || count == 0 {
             return self;
         }
@@ -107,50 +107,50 @@ impl Ask {
     /// Extends the timeout by `wait`, for a request that blocks on other clients. Heartbeats bound the silence of its
     /// connection.
     #[must_use]
-    pub fn wait(mut self, wait: Duration) -> Ask {
+    pub fn wait(mut self, wait: Duration) -> ApiRequest {
         self.wait = wait;
         self
     }
 
     /// Retries for this time instead of the timeout.
     #[must_use]
-    pub fn retry_for(mut self, time: Duration) -> Ask {
+    pub fn retry_for(mut self, time: Duration) -> ApiRequest {
         self.retry_limit = RetryLimit::Time(time);
         self
     }
 
     /// Tries each endpoint up to `rounds` times, however long that takes.
     #[must_use]
-    pub fn retry_rounds(mut self, rounds: u32) -> Ask {
+    pub fn retry_rounds(mut self, rounds: u32) -> ApiRequest {
         self.retry_limit = RetryLimit::Rounds(rounds);
         self
     }
 
     /// Returns the first response even if it is a transient error, for a caller that polls or reports outages.
     #[must_use]
-    pub fn fail_fast(self) -> Ask {
+    pub fn fail_fast(self) -> ApiRequest {
         self.retry_for(Duration::ZERO)
     }
 
     /// Names an error code that describes only the responding node, so that each endpoint is tried once.
     #[must_use]
-    pub fn node_specific(mut self, code: &'static str) -> Ask {
+    pub fn node_specific(mut self, code: &'static str) -> ApiRequest {
         self.node_specific = Some(code);
         self
     }
 
-    pub(crate) fn until_stream_closes(mut self) -> Ask {
+    pub(crate) fn until_stream_closes(mut self) -> ApiRequest {
         self.retry_limit = RetryLimit::Stream;
         self
     }
 
-    pub(crate) fn for_key(mut self, key: &str) -> Ask {
+    pub(crate) fn for_key(mut self, key: &str) -> ApiRequest {
         self.key = Some(key.to_owned());
         self
     }
 
     /// Makes the header `Caucus-Revision` the result, for a write whose response has no body.
-    pub(crate) fn for_revision(mut self) -> Ask {
+    pub(crate) fn for_revision(mut self) -> ApiRequest {
         self.returns_revision = true;
         self
     }
@@ -160,7 +160,7 @@ impl Ask {
     }
 
     /// Sets a header.
-    pub fn header(mut self, name: HeaderName, value: &str) -> Result<Ask, BadHeader> {
+    pub fn header(mut self, name: HeaderName, value: &str) -> Result<ApiRequest, BadHeader> {
         // Only the constructors from bytes accept text beyond ASCII.
         let value = value.as_bytes().try_into();
         let value = value.map_err(|_| BadHeader(name.to_string()))?;
@@ -169,13 +169,13 @@ impl Ask {
     }
 
     /// Sets a header whose value this crate has built from digits, letters and punctuation.
-    pub(crate) fn own_header(self, name: HeaderName, value: &str) -> Ask {
+    pub(crate) fn own_header(self, name: HeaderName, value: &str) -> ApiRequest {
         self.header(name, value).expect("the header value is valid")
     }
 
     /// Sets the body.
     #[must_use]
-    pub fn body(mut self, body: impl Into<Bytes>) -> Ask {
+    pub fn body(mut self, body: impl Into<Bytes>) -> ApiRequest {
         self.body = body.into();
         self
     }

@@ -13,7 +13,7 @@ use hyper::http::response::Parts;
 use tokio::time::{Instant, sleep};
 
 use super::error::problem;
-use super::{Ask, Endpoints, Error};
+use super::{ApiRequest, Endpoints, Error};
 
 /// The pauses between rounds of attempts.
 pub(crate) const ROUND_BACKOFF: Backoff =
@@ -133,7 +133,7 @@ impl EndpointFailure {
             && matches!(&self.error, Error::Refused(problem) if problem.code == "busy" && problem.detail.contains(cause))
     }
 
-    fn rule(&self, request: &Ask) -> RetryRule {
+    fn rule(&self, request: &ApiRequest) -> RetryRule {
         let has_key = request.headers.contains_key("idempotency-key");
         let outlasts_conflicts = request.retry_limit != RetryLimit::Timeout || has_key;
         // A step of a restore or an undo may need the space that an earlier step has freed, and usage is measured late.
@@ -173,16 +173,16 @@ impl<'a> BatchRetries<'a> {
         BatchRetries { endpoints, state }
     }
 
-    /// Like [`Endpoints::send`], but also retries a request that is not [repeatable](Ask::repeatable), and waits for a
+    /// Like [`Endpoints::send`], but also retries a request that is not [repeatable](ApiRequest::repeatable), and waits for a
     /// cluster that accepts no connections yet.
-    pub async fn send(&mut self, request: &Ask) -> Result<Bytes, Error> {
+    pub async fn send(&mut self, request: &ApiRequest) -> Result<Bytes, Error> {
         self.endpoints
             .send_with(&mut self.state, || request.clone())
             .await
     }
 
     /// Applies the rules to an error within a response. Returns when the next attempt is due, or with the final error.
-    pub async fn failed(&mut self, request: &Ask, error: Error) -> Result<(), Error> {
+    pub async fn failed(&mut self, request: &ApiRequest, error: Error) -> Result<(), Error> {
         let index = self.endpoints.in_use();
         self.state
             .failed(self.endpoints, index, request, error.into())
@@ -245,7 +245,7 @@ impl RetryState {
         &mut self,
         endpoints: &Endpoints,
         index: usize,
-        request: &Ask,
+        request: &ApiRequest,
         failure: EndpointFailure,
     ) -> Result<(), Error> {
         let rule = failure.rule(request);
@@ -273,7 +273,7 @@ impl RetryState {
     fn pause(
         &mut self,
         endpoints: &Endpoints,
-        request: &Ask,
+        request: &ApiRequest,
         failure: &EndpointFailure,
         rule: RetryRule,
     ) -> Option<Duration> {
@@ -316,7 +316,12 @@ impl RetryState {
     }
 
     /// Whether the request may start an attempt after this pause.
-    fn is_within_limit(&self, endpoints: &Endpoints, request: &Ask, pause: Duration) -> bool {
+    fn is_within_limit(
+        &self,
+        endpoints: &Endpoints,
+        request: &ApiRequest,
+        pause: Duration,
+    ) -> bool {
         let due = self.started.elapsed() + pause;
         match request.retry_limit {
             RetryLimit::Timeout if endpoints.awaits_first_response() => true,
@@ -327,7 +332,7 @@ impl RetryState {
         }
     }
 
-    fn final_error(&mut self, request: &Ask, failure: EndpointFailure) -> Error {
+    fn final_error(&mut self, request: &ApiRequest, failure: EndpointFailure) -> Error {
         let earlier = self.last_sent.take().filter(|_| failure.is_unsent());
         let mut error = earlier.unwrap_or(failure.error);
         if self.is_unknown && request.method != Method::GET {
@@ -351,7 +356,7 @@ mod tests {
     fn first_pauses(code: &str, timeout_s: u64) -> BTreeSet<u64> {
         let urls = ["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()];
         let endpoints = Endpoints::new(&urls, Duration::from_secs(timeout_s)).unwrap();
-        let request = Ask::new(Method::GET, "/v1/kv/a".to_owned());
+        let request = ApiRequest::new(Method::GET, "/v1/kv/a".to_owned());
         let problem = Problem {
             code: code.to_owned(),
             detail: String::new(),

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::refusal;
 use crate::endpoints::none_if;
-use crate::{Ask, Client, Error};
+use crate::{ApiRequest, Client, Error};
 
 /// The error code for an ID that no registration holds.
 pub(super) const ABSENT: &str = "instance_not_found";
@@ -55,7 +55,7 @@ impl InstanceClient {
 
     /// Returns the instance, or `None` if its ID is absent. The read is linearizable.
     pub async fn get(&self) -> Result<Option<Instance>, Error> {
-        let request = Ask::new(Method::GET, self.path.clone());
+        let request = ApiRequest::new(Method::GET, self.path.clone());
         none_if(ABSENT, self.client.endpoints().send_for(&request).await)
     }
 
@@ -78,11 +78,11 @@ impl InstanceClient {
         endpoints.send_for(&request.repeatable()).await
     }
 
-    fn registration(&self, instance: &ServiceRegister) -> Ask {
+    fn registration(&self, instance: &ServiceRegister) -> ApiRequest {
         put(self.path.clone(), instance).for_revision()
     }
 
-    async fn record_registration(&self, request: Ask) -> Result<u64, Error> {
+    async fn record_registration(&self, request: ApiRequest) -> Result<u64, Error> {
         let request = request.with_replaceable_key();
         let revision = self.client.once_for_text(request).await?;
         self.client.endpoints().read(revision.get().as_bytes())
@@ -104,7 +104,7 @@ impl InstanceClient {
             note: note.to_owned(),
         };
         let endpoints = self.client.endpoints();
-        let request = Ask::post(self.write_url("/heartbeat"), &body).repeatable();
+        let request = ApiRequest::post(self.write_url("/heartbeat"), &body).repeatable();
         let response = match self.hedge_ttl {
             Some(ttl) => endpoints.hedge(&request, ttl, |_| Ok(())).await?,
             None => endpoints.send(&request).await?,
@@ -123,21 +123,21 @@ impl InstanceClient {
         let url = self.write_url("/maintenance");
         let request = match body {
             Some(body) => put(url, &body),
-            None => Ask::new(Method::DELETE, url),
+            None => ApiRequest::new(Method::DELETE, url),
         };
         self.record(request).await
     }
 
     /// Deregisters the instance. An absent ID fails with `instance_not_found`.
     pub async fn deregister(&self) -> Result<(), Error> {
-        let request = Ask::new(Method::DELETE, self.write_url(""));
+        let request = ApiRequest::new(Method::DELETE, self.write_url(""));
         match self.record(request).await {
             Err(error) if error.may_be_own_effect(ABSENT) => Ok(()),
             outcome => outcome,
         }
     }
 
-    async fn record(&self, request: Ask) -> Result<(), Error> {
+    async fn record(&self, request: ApiRequest) -> Result<(), Error> {
         let request = request.with_replaceable_key();
         self.client.once_for_text(request).await.map(drop)
     }
@@ -156,7 +156,7 @@ pub(super) fn taken() -> Error {
     refusal(TAKEN, "another registration holds the instance ID")
 }
 
-fn put(path: String, json: &impl Serialize) -> Ask {
+fn put(path: String, json: &impl Serialize) -> ApiRequest {
     let body = serde_json::to_vec(json).expect("the body serializes to JSON");
-    Ask::new(Method::PUT, path).body(body)
+    ApiRequest::new(Method::PUT, path).body(body)
 }

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use caucus_api::shard::{Hold, PreparedRange, Span};
+use caucus_api::shard::{PreparedRange, Span, Undecided};
 use caucus_ring::Vnode;
 
 use super::{GroupWatch, GroupWatchId, GroupWatches};
@@ -16,27 +16,27 @@ use crate::fan_out::sender::{MergeSignal, Offered};
 
 /// A leader's report of a hold, with the decoded events of its page.
 pub(crate) struct HeldPage {
-    hold: Hold,
+    undecided: Undecided,
     events: Vec<Arc<Event>>,
 }
 
 impl HeldPage {
     /// Returns `None` if the events are malformed.
-    pub(crate) fn decode(mut hold: Hold) -> Option<Box<HeldPage>> {
-        let events = read(std::mem::take(&mut hold.events))?;
-        Some(Box::new(HeldPage { hold, events }))
+    pub(crate) fn decode(mut undecided: Undecided) -> Option<Box<HeldPage>> {
+        let events = read(std::mem::take(&mut undecided.events))?;
+        Some(Box::new(HeldPage { undecided, events }))
     }
 
     /// Returns the revision up to which the history of a span is complete.
     fn resolved(&self, span: &Span) -> u64 {
-        let prepared = &self.hold.prepared;
+        let prepared = &self.undecided.prepared;
         let first = prepared.partition_point(|it| !it.end.is_empty() && it.end <= span.start);
         let overlaps = |it: &&PreparedRange| match span.range {
             true => span.end.is_empty() || it.start < span.end,
             false => it.start <= span.start,
         };
         let overlapping = prepared[first..].iter().take_while(overlaps);
-        overlapping.fold(self.hold.highest, |lowest, it| lowest.min(it.floor))
+        overlapping.fold(self.undecided.highest, |lowest, it| lowest.min(it.floor))
     }
 }
 
@@ -80,7 +80,7 @@ impl ReadAhead {
         position: u64,
         vnode: &dyn Fn(&[u8]) -> Vnode,
     ) {
-        let covered = page.hold.after..page.hold.through;
+        let covered = page.undecided.after..page.undecided.through;
         if !covered.is_empty() {
             self.sweeps_next = covered.start >= self.head;
             if !self.sweeps_next {
@@ -181,7 +181,7 @@ impl GroupWatches {
             self.interests.each(&event.key, |watched| {
                 let receives = |watch: &GroupWatch| {
                     let (span, at) = (&watch.spec.span, watch.position_ahead(position));
-                    at.is_some_and(|at| (page.hold.after..event.revision).contains(&at))
+                    at.is_some_and(|at| (page.undecided.after..event.revision).contains(&at))
                         && (!span.range || watched.receives(&span.vnodes, vnode, &event.key))
                 };
                 for id in &watched.group_watches {
@@ -258,13 +258,13 @@ mod tests {
     impl HeldGroup {
         /// Delivers a page without events.
         fn empty_page(&mut self, after: u64, through: u64) {
-            let hold = Hold {
+            let undecided = Undecided {
                 highest: through,
                 after,
                 through,
-                ..Hold::default()
+                ..Undecided::default()
             };
-            let page = HeldPage::decode(hold).unwrap();
+            let page = HeldPage::decode(undecided).unwrap();
             self.ahead
                 .advance(&mut self.watches, &page, HELD_AT, &|_| Vnode(0));
         }
@@ -297,7 +297,7 @@ mod tests {
             let mut starts: Vec<u64> = Vec::new();
             loop {
                 let (after, through) = starts.last().map_or((0, 0), |at| (*at, at + 10));
-                let hold = Hold {
+                let undecided = Undecided {
                     highest,
                     prepared: self.prepared.clone(),
                     after,
@@ -305,7 +305,7 @@ mod tests {
                     events: Vec::new(),
                 };
                 let events = Vec::from_iter((through > 0).then(|| change_at(through)));
-                let page = HeldPage { hold, events };
+                let page = HeldPage { undecided, events };
                 self.ahead
                     .advance(&mut self.watches, &page, HELD_AT, &|_| Vnode(0));
                 match self.ahead.take_request() {
@@ -319,16 +319,16 @@ mod tests {
 
     #[test]
     fn only_overlapping_writes_hold_a_span_back() {
-        let hold = Hold {
+        let undecided = Undecided {
             highest: 9,
             prepared: vec![
                 prepared("b1", "b2", 5),
                 prepared("b3", "c", 3),
                 prepared("x", "", 4),
             ],
-            ..Hold::default()
+            ..Undecided::default()
         };
-        let page = HeldPage::decode(hold).unwrap();
+        let page = HeldPage::decode(undecided).unwrap();
         let keys = ["b", "b1", "b2", "c", "z"].map(|key| page.resolved(&only(&key.into())));
         assert_eq!(keys, [9, 5, 9, 9, 4]);
         let prefixes = ["", "b", "b1", "b2", "w"].map(|key| page.resolved(&below(&key.into())));

@@ -133,7 +133,7 @@ async fn live_feed_with_unread_changes_is_behind_but_not_stalled() {
                 ..Followed::default()
             };
             let (call, reply) = played.open.take().unwrap();
-            answer(call, reply, ReplyBody::Followed(followed));
+            respond(call, reply, ReplyBody::Followed(followed));
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
         let lag = router.watch_lag();

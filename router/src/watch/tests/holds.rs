@@ -6,13 +6,13 @@ use super::*;
 async fn report_hold(leader: &MockLeader, has_page: bool) {
     {
         let mut played = leader.0.lock().unwrap();
-        let mut hold = shard::Hold {
+        let mut undecided = shard::Undecided {
             highest: 12,
-            ..shard::Hold::default()
+            ..shard::Undecided::default()
         };
         if has_page {
-            (hold.after, hold.through) = (9, 12);
-            hold.events.push(shard::Event {
+            (undecided.after, undecided.through) = (9, 12);
+            undecided.events.push(shard::Event {
                 revision: 12,
                 key: KEY,
                 ..shard::Event::default()
@@ -20,11 +20,11 @@ async fn report_hold(leader: &MockLeader, has_page: bool) {
         }
         let followed = Followed {
             position: played.position,
-            hold: Some(Box::new(hold)),
+            undecided: Some(Box::new(undecided)),
             ..Followed::default()
         };
         let (call, reply) = played.open.take().unwrap();
-        answer(call, reply, ReplyBody::Followed(followed));
+        respond(call, reply, ReplyBody::Followed(followed));
     }
     tokio::time::sleep(Duration::from_millis(10)).await;
 }
@@ -81,7 +81,7 @@ async fn resolve(leader: &MockLeader) {
         let mut played = leader.0.lock().unwrap();
         played.position = 12;
         let (call, reply) = played.open.take().unwrap();
-        answer(call, reply, played.followed(9));
+        respond(call, reply, played.followed(9));
     }
     tokio::time::sleep(Duration::from_millis(50)).await;
 }

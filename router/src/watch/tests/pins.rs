@@ -46,7 +46,7 @@ async fn respond_at(leader: &MockLeader, position: u64) {
         let mut played = leader.0.lock().unwrap();
         played.position = position;
         let (call, reply) = played.open.take().expect("a poll is open");
-        answer(call, reply, played.followed(u64::MAX));
+        respond(call, reply, played.followed(u64::MAX));
     }
     sleep(Duration::from_millis(20)).await;
 }

@@ -52,10 +52,10 @@ pub(super) struct Ensemble {
 impl Ensemble {
     /// Queries the placement leader. Returns `None` if the tree is unavailable.
     pub(super) async fn query(tree: &ZnodeTree) -> Option<Ensemble> {
-        let map = tree.frontend.map().filter(|map| map.has_owners())?;
+        let map = tree.accessor.map().filter(|map| map.has_owners())?;
         let group = map.group(map.locate(&tree.root).1)?;
         let deadline = Instant::now() + HEALTH_TIMEOUT;
-        let reported = tree.frontend.placement_report(deadline).await?;
+        let reported = tree.accessor.placement_report(deadline).await?;
         let access = reported.health.unwrap_or_default().access(group.id);
         if access == Access::Unavailable {
             return None;
@@ -69,7 +69,7 @@ impl Ensemble {
         let running = running.filter(|id| *id == own || view.liveness(*id) != Liveness::Silent);
         let mut running: Vec<NodeId> = running.collect();
         // A new leader may not have reported yet.
-        let leader = view.leader_node(group).or(tree.frontend.leader(group.id));
+        let leader = view.leader_node(group).or(tree.accessor.leader(group.id));
         let leader = leader.filter(|id| running.contains(id));
         let leader = leader.or(running.iter().min().copied());
         let votes = |id: NodeId| group.replica_on(id).is_some_and(|it| it.role.votes());

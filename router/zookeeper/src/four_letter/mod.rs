@@ -23,7 +23,7 @@ const VERSION: &str = "3.9.0-caucus, built on 01/01/1970 00:00 UTC";
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 
 /// Returns the response to a four-letter command, or `None` if `word` is not one.
-pub(super) async fn answer(tree: &ZnodeTree, word: &[u8]) -> Option<String> {
+pub(super) async fn respond(tree: &ZnodeTree, word: &[u8]) -> Option<String> {
     let mut words = FOUR_LETTER_COMMANDS.into_iter().chain(UNSUPPORTED);
     let word = words.find(|known| known.as_bytes() == word)?;
     let mut enabled = tree.options.four_letter_commands.iter();
@@ -47,7 +47,7 @@ pub(super) async fn answer(tree: &ZnodeTree, word: &[u8]) -> Option<String> {
 /// Runs a command that needs a quorum. Returns `None` if the tree is unavailable.
 async fn report(tree: &ZnodeTree, word: &str) -> Option<String> {
     let ensemble = Ensemble::query(tree).await?;
-    let size = tree.size.get(tree.frontend.as_system(), tree.root.clone());
+    let size = tree.size.get(tree.accessor.as_system(), tree.root.clone());
     Some(match word {
         "conf" => status::conf(tree, &ensemble),
         "mntr" => status::mntr(tree, &ensemble, &*size.await?),

@@ -63,7 +63,7 @@ pub(super) fn srvr(
         traffic.sent,
         open.len(),
         traffic.outstanding,
-        tree.frontend.highest().0,
+        tree.accessor.highest().0,
         ensemble.state.names().0,
         size.znodes,
     )

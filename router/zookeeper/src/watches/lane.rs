@@ -3,7 +3,7 @@
 use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
-use caucus_access::{Frontend, Watches};
+use caucus_access::{Accessor, Watches};
 use caucus_api::range::prefix_end;
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
@@ -23,7 +23,7 @@ const RESTORATIONS_MAX: usize = 4;
 
 /// The watch of a tree, with the table of client watches.
 pub(crate) struct TreeWatch {
-    frontend: Frontend,
+    accessor: Accessor,
     root: Bytes,
     table: Mutex<ZkWatchTable>,
     caches: Mutex<ZnodeCaches>,
@@ -38,9 +38,9 @@ pub(crate) struct TreeWatch {
 }
 
 impl TreeWatch {
-    pub(crate) fn new(frontend: &Frontend, root: Bytes) -> TreeWatch {
+    pub(crate) fn new(accessor: &Accessor, root: Bytes) -> TreeWatch {
         TreeWatch {
-            frontend: frontend.as_system(),
+            accessor: accessor.as_system(),
             root,
             table: Mutex::new(ZkWatchTable::new()),
             caches: Mutex::default(),
@@ -53,8 +53,8 @@ impl TreeWatch {
     }
 
     /// Returns a frontend that acts as the system.
-    pub(crate) fn frontend(&self) -> &Frontend {
-        &self.frontend
+    pub(crate) fn accessor(&self) -> &Accessor {
+        &self.accessor
     }
 
     /// Locks the table of client watches.
@@ -89,7 +89,7 @@ impl TreeWatch {
         if self.table().is_running() {
             return Ok(());
         }
-        let mut watches = self.frontend.watches();
+        let mut watches = self.accessor.watches();
         let spec = WatchSpec {
             start: self.root.clone(),
             end: Some(prefix_end(&self.root).unwrap_or_default()),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use caucus_access::{AuthAction, ConnectionBudget, Frontend, WatchPermit};
+use caucus_access::{Accessor, AuthAction, ConnectionBudget, WatchPermit};
 use caucus_accounts::Access;
 use caucus_router::{Denial, Error};
 
@@ -26,7 +26,7 @@ pub(crate) trait ZkWatchPrincipal: Send + Sync + 'static {
     fn charge_event(&self, _bytes: usize) {}
 }
 
-impl ZkWatchPrincipal for Frontend {
+impl ZkWatchPrincipal for Accessor {
     fn check_read(&self, key: &[u8]) -> Option<Result<(), Denial>> {
         self.judge(&AuthAction::Key(Access::Read, key))
     }

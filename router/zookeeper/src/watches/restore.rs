@@ -86,7 +86,7 @@ impl Client {
             Ok(missed) => ran.notifications = missed,
             // Only this xid makes a client report the failure to its watchers and stop reconnecting.
             Err(ZkFailure::Code(code)) => {
-                (reply.xid, reply.answer) = (xid::AUTH, Err(code));
+                (reply.xid, reply.response) = (xid::AUTH, Err(code));
                 ran.ends = true;
             }
             Err(failure) => return Err(failure),
@@ -110,7 +110,7 @@ impl Client {
         deadline: Instant,
     ) -> Result<Vec<Notification>, ZkFailure> {
         // The request counts once against the rate limit, so its reads run as the system.
-        self.frontend
+        self.accessor
             .wait_for_rate_limit(Some((Upkeep::WatchRestoration, bytes)))
             .await
             .map_err(not_restored)?;
@@ -204,7 +204,7 @@ impl RestorationTurn<'_> {
             let key = self.key(&self.paths[*index]);
             let verdict = self
                 .client
-                .frontend
+                .accessor
                 .judge(&AuthAction::Key(Access::Read, &key));
             matches!(verdict, Some(Ok(())))
         });
@@ -292,7 +292,7 @@ impl RestorationTurn<'_> {
     async fn read(&self, path: &str, deadline: Instant) -> Result<RestoredWatch, ZkFailure> {
         let (lane, key) = (&self.client.tree.lane, self.key(path));
         let action = AuthAction::Key(Access::Read, &key);
-        self.client.frontend.allow(action, deadline).await?;
+        self.client.accessor.allow(action, deadline).await?;
         let Ok(name) = named(path) else {
             return Ok(self.compare(path, &ZnodeSummary::default()));
         };

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use caucus_access::{BudgetReservation, ConnectionBudget, Frontend};
+use caucus_access::{Accessor, BudgetReservation, ConnectionBudget};
 use caucus_api::limits::KEY_BYTES_MAX;
 use caucus_api::shard::{ZnodeAcl, ZnodeId};
 use caucus_api::znode::{self, permission};
@@ -469,10 +469,10 @@ impl ZkWatchTable {
     pub(crate) fn identify(
         &mut self,
         reader: &mut WatchSubscriber,
-        frontend: &Frontend,
+        accessor: &Accessor,
         ids: &[ZnodeId],
     ) {
-        reader.principal = Arc::new(frontend.clone());
+        reader.principal = Arc::new(accessor.clone());
         reader.ids = ids.into();
         if let Some(known) = self.known.get_mut(&reader.number) {
             known.reader = reader.clone();

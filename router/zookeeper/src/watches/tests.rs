@@ -98,7 +98,7 @@ impl ZkWatchFixture {
 #[test]
 fn the_repeated_read_decides_whether_a_watch_is_set() {
     let result = |exists: bool, at, watch| ZkReadResult {
-        answer: exists.then_some(ZkResponse::Empty).ok_or(Code::NoNode),
+        response: exists.then_some(ZkResponse::Empty).ok_or(Code::NoNode),
         at,
         shown: at,
         watch,

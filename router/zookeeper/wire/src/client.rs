@@ -37,7 +37,7 @@ pub struct ZkReply {
     /// The zxid in the response header.
     pub zxid: i64,
     /// The response body, or the error code.
-    pub answer: Result<ZkResponse, Code>,
+    pub response: Result<ZkResponse, Code>,
 }
 
 fn malformed(_: Malformed) -> io::Error {
@@ -146,7 +146,7 @@ impl Client {
     ///
     /// The connection is closed, or the server sent an unexpected message. An oversized response has the kind
     /// [`io::ErrorKind::FileTooLarge`].
-    pub async fn answer(&mut self) -> io::Result<ZkReply> {
+    pub async fn respond(&mut self) -> io::Result<ZkReply> {
         loop {
             let mut input = Input::new(self.receive().await?);
             let header = ReplyHeader::read(&mut input).map_err(malformed)?;
@@ -164,13 +164,13 @@ impl Client {
                 return Err(malformed(Malformed));
             }
             self.zxid = self.zxid.max(header.zxid);
-            let answer = match header.error {
+            let response = match header.error {
                 0 => Ok(ZkResponse::read(&request, &mut input).map_err(malformed)?),
                 error => Err(Code::of(error).unwrap_or(Code::SystemError)),
             };
             return Ok(ZkReply {
                 zxid: header.zxid,
-                answer,
+                response,
             });
         }
     }
@@ -179,11 +179,11 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// The same as for [`answer`](Self::answer).
+    /// The same as for [`respond`](Self::respond).
     pub async fn call(&mut self, request: Request) -> io::Result<ZkReply> {
         self.enqueue(request);
         self.flush().await?;
-        self.answer().await
+        self.respond().await
     }
 
     /// Returns the next watch event, which may already be buffered, with its zxid.

@@ -275,9 +275,9 @@ impl ZkResponse {
             ZkResponse::Multi(done) => {
                 for done in done {
                     match done {
-                        MultiStepResult::Applied(kind, answer) => {
+                        MultiStepResult::Applied(kind, response) => {
                             header(*kind, 0).write(out);
-                            answer.write(out);
+                            response.write(out);
                         }
                         MultiStepResult::Refused(code) => {
                             header(operation::ERROR, code.number()).write(out);
@@ -404,7 +404,7 @@ mod tests {
             }),
             Request::Delete(Versioned::default()),
         ]);
-        let answers = [
+        let responses = [
             vec![
                 MultiStepResult::Applied(15, ZkResponse::Created(path(), stat)),
                 MultiStepResult::Applied(2, ZkResponse::Empty),
@@ -414,12 +414,12 @@ mod tests {
                 MultiStepResult::Refused(Code::NoNode),
             ],
         ];
-        for answer in answers.map(ZkResponse::Multi) {
+        for response in responses.map(ZkResponse::Multi) {
             let mut out = Vec::new();
-            answer.write(&mut out);
+            response.write(&mut out);
             assert_eq!(
                 ZkResponse::read(&request, &mut Input::new(out.into())),
-                Ok(answer)
+                Ok(response)
             );
         }
     }

@@ -73,7 +73,7 @@ pub enum Failure {
     },
     /// The idempotency key belongs to a different request that was already executed.
     #[error("this idempotency key was already used for a different request")]
-    NameTaken,
+    IdempotencyKeyReused,
     /// The transaction conflicted with an older one and must restart with its original age (wait-die).
     #[error("conflict with an older transaction")]
     Conflict,
@@ -136,7 +136,7 @@ impl Failure {
             | Failure::NoReplica
             | Failure::Compacted { .. }
             | Failure::Conflict
-            | Failure::NameTaken
+            | Failure::IdempotencyKeyReused
             | Failure::Rules => false,
         }
     }
@@ -159,7 +159,7 @@ impl From<Failure> for Error {
             Failure::Rules => (Code::Rules, 0, 0),
             Failure::Compacted { .. } => (Code::Compacted, 0, 0),
             Failure::Conflict => (Code::Conflict, 0, 0),
-            Failure::NameTaken => (Code::NameTaken, 0, 0),
+            Failure::IdempotencyKeyReused => (Code::IdempotencyKeyReused, 0, 0),
         };
         let revision = match &failure {
             Failure::Compacted { revision } => *revision,
@@ -207,7 +207,7 @@ impl From<Error> for Failure {
                 revision: error.revision,
             },
             Code::Conflict => Failure::Conflict,
-            Code::NameTaken => Failure::NameTaken,
+            Code::IdempotencyKeyReused => Failure::IdempotencyKeyReused,
         }
     }
 }
@@ -225,7 +225,7 @@ mod tests {
             Failure::Busy("the group's queue of reads".to_owned()),
             Failure::NoSpace(FullNodes::default()),
             Failure::NoSpace(FullNodes(vec![2, 13])),
-            Failure::NameTaken,
+            Failure::IdempotencyKeyReused,
             Failure::Unavailable {
                 reason: "the oracle".to_owned(),
                 unknown: true,

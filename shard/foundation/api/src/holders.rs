@@ -1,7 +1,7 @@
 //! Recognizes the reads that may confirm the holder of a lock, which a former primary must refuse (router/protocols/follower-mode.md).
 
 use crate::shard::{Item, Txn, TxnDone};
-use crate::{TxnOp, TxnOpAnswer};
+use crate::{TxnOp, TxnOpResponse};
 
 /// Whether any of the keys has a lease.
 pub fn has_leased_key(items: &[Item]) -> bool {
@@ -11,8 +11,8 @@ pub fn has_leased_key(items: &[Item]) -> bool {
 
 /// Whether a transaction has read a key with a lease.
 pub fn returns_leased_key(done: &TxnDone) -> bool {
-    done.answers.iter().any(
-        |it| matches!(&it.answer, Some(TxnOpAnswer::Ranged(read)) if has_leased_key(&read.items)),
+    done.responses.iter().any(
+        |it| matches!(&it.response, Some(TxnOpResponse::Ranged(read)) if has_leased_key(&read.items)),
     )
 }
 

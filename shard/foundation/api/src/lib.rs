@@ -85,7 +85,7 @@ pub use shard::request::Body as RequestBody;
 /// The action of a write.
 pub use shard::write::Action as WriteAction;
 /// One operation of a transaction, and its result.
-pub use shard::{answer::Answer as TxnOpAnswer, operation::Operation as TxnOp};
+pub use shard::{op_response::Response as TxnOpResponse, operation::Operation as TxnOp};
 /// The kind of a znode, the kind of a znode operation, and the reason for rejecting one.
 pub use shard::{
     znode::Kind as ZnodeKind, znode_step::Kind as ZnodeStepKind,

@@ -21,7 +21,7 @@ pub(crate) struct Calls {
 
 impl Calls {
     /// Delivers a response to its caller, unless the caller has abandoned the request.
-    pub(crate) fn answer(&self, frame: Frame) {
+    pub(crate) fn respond(&self, frame: Frame) {
         let waiting = self.lock().remove(&frame.id);
         match waiting {
             Some(sender) => _ = sender.send(frame.body),
@@ -70,7 +70,7 @@ impl Lane {
         tail: Vec<Bytes>,
     ) -> Result<impl Future<Output = Result<Bytes, CallError>> + Send + use<>, CallError> {
         let id = self.calls.next.fetch_add(1, Ordering::Relaxed) + 1;
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         self.calls.lock().insert(id, sender);
         let call = OpenCall(self.clone(), id);
         let mut frame = Frame::new(service, id, body);
@@ -81,7 +81,7 @@ impl Lane {
         }
         Ok(async move {
             let OpenCall(lane, _) = &call;
-            answer.await.map_err(|_| lane.broken())
+            response.await.map_err(|_| lane.broken())
         })
     }
 

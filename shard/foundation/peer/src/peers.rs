@@ -212,8 +212,8 @@ impl Peer {
             Ok(lane) => lane?,
             Err(_) => return Err(self.unreachable("the connection attempt timed out".to_owned())),
         };
-        let answer = lane.request(service, body)?;
-        timeout_at(deadline, answer)
+        let response = lane.request(service, body)?;
+        timeout_at(deadline, response)
             .await
             .unwrap_or_else(|_| Err(self.timed_out()))
     }
@@ -345,7 +345,7 @@ impl Peer {
     fn make_lane(&self, socket: Dialed) -> Result<Lane, CallError> {
         let calls = Arc::new(Calls::default());
         let (answering, ending) = (calls.clone(), calls.clone());
-        let on_frame = move |_: &Arc<Link>, frame| answering.answer(frame);
+        let on_frame = move |_: &Arc<Link>, frame| answering.respond(frame);
         let link = self.start(socket, on_frame, move || ending.end())?;
         Ok(Lane {
             addr: self.addr.clone(),

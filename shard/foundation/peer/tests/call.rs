@@ -49,13 +49,13 @@ async fn connecting_and_waiting_share_one_timeout() {
     let limit = Duration::from_millis(1600);
     let (peers, mut ends) = peers(limit * 3 / 4);
     let began = Instant::now();
-    let answer = peers
+    let response = peers
         .peer("slow:1")
         .call(Service::Placement, Bytes::from_static(b"?"), limit)
         .await;
     let took = began.elapsed();
     let addr = "slow:1".to_owned();
-    assert_eq!(answer, Err(CallError::Timeout { addr }));
+    assert_eq!(response, Err(CallError::Timeout { addr }));
     assert!(
         ends.try_recv().is_ok(),
         "the connection must have been established"
@@ -69,11 +69,11 @@ async fn connecting_and_waiting_share_one_timeout() {
 async fn connect_timeout_leaves_the_request_unsent() {
     let limit = Duration::from_millis(50);
     let (peers, mut ends) = peers(Duration::from_secs(60));
-    let answer = peers
+    let response = peers
         .peer("slow:1")
         .call(Service::Placement, Bytes::from_static(b"?"), limit)
         .await;
-    assert!(answer.is_err_and(|error| error.is_unsent()));
+    assert!(response.is_err_and(|error| error.is_unsent()));
     assert!(ends.try_recv().is_err());
     peers.close().await;
 }

@@ -37,12 +37,12 @@ impl Acked {
         &self,
         follower: u64,
         term: u64,
-        answer: &AppendResult<TypeConfig>,
+        response: &AppendResult<TypeConfig>,
     ) -> bool {
         let mut all = self.followers.lock().expect("the mutex is not poisoned");
         let follower = all.entry(follower).or_default();
         let known = follower.confirmed.filter(|known| known.0 == term);
-        match answer {
+        match response {
             Ok(Some(matched)) => {
                 let last = known.map_or(0, |known| known.1).max(matched.index);
                 follower.confirmed = Some((term, last));

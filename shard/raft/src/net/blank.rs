@@ -19,7 +19,7 @@ use caucus_peer::{Peers, Service};
 use futures::future::join_all;
 use prost::Message;
 
-use crate::wire::{BlankAnswer, To};
+use crate::wire::{BlankResponse, To};
 
 /// Returns how many other members must be blank before a member without data may start.
 fn needed(members: usize) -> usize {
@@ -41,11 +41,11 @@ pub(crate) async fn nothing_committed(
             replica: *replica,
         };
         let body = Bytes::from(to.encode_to_vec());
-        let answer = peers.peer(addr).call(Service::RaftBlank, body, limit).await;
-        matches!(answer.map(BlankAnswer::decode), Ok(Ok(answer)) if answer.is_blank)
+        let response = peers.peer(addr).call(Service::RaftBlank, body, limit).await;
+        matches!(response.map(BlankResponse::decode), Ok(Ok(response)) if response.is_blank)
     });
-    let answers = join_all(requests).await;
-    let blank = answers.into_iter().filter(|is_blank| *is_blank).count();
+    let responses = join_all(requests).await;
+    let blank = responses.into_iter().filter(|is_blank| *is_blank).count();
     blank >= needed(others.len() + 1)
 }
 

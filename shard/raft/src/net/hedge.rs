@@ -110,7 +110,7 @@ impl HedgedRounds {
 mod tests {
     use std::cell::RefCell;
 
-    use super::super::read_index::VoterAnswer;
+    use super::super::read_index::VoterResponse;
     use super::*;
 
     /// Runs a round of leader 1 in which only the `live` voters respond. Returns its success and the checked voters.
@@ -119,7 +119,7 @@ mod tests {
         let send = |voter: u64, tally: Arc<Tally>| {
             checked.borrow_mut().push(voter);
             if live.contains(&voter) {
-                tally.count(voter, VoterAnswer::Supported);
+                tally.count(voter, VoterResponse::Supported);
             }
         };
         let result = rounds.run(vec![BTreeSet::from(voters)], 1, send).await;

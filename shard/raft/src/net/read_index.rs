@@ -117,9 +117,9 @@ impl NodeChecks {
         self.lock().is_distant = !supported.is_empty() && took >= DISTANT_FROM;
         for (at, question) in questions.into_iter().enumerate() {
             let answer = match supported.get(at) {
-                Some(true) => VoterAnswer::Supported,
-                Some(false) => VoterAnswer::Outvoted,
-                None => VoterAnswer::Silent,
+                Some(true) => VoterResponse::Supported,
+                Some(false) => VoterResponse::Outvoted,
+                None => VoterResponse::Silent,
             };
             question.tally.count(question.check.to.replica, answer);
         }
@@ -175,10 +175,10 @@ impl LeaderChecks {
         };
         let body = Bytes::from(ReadIndexRequest { leaders }.encode_to_vec());
         let peer = self.peers.peer(&addr);
-        let answer = peer.call(Service::RaftReadIndex, body, self.limit).await;
-        let decoded = answer.map(ReadIndexResponse::decode);
+        let response = peer.call(Service::RaftReadIndex, body, self.limit).await;
+        let decoded = response.map(ReadIndexResponse::decode);
         match decoded {
-            Ok(Ok(answer)) => answer.supported,
+            Ok(Ok(response)) => response.supported,
             // An unreachable node or a malformed response counts neither for nor against the leader.
             Ok(Err(_)) | Err(_) => Vec::new(),
         }
@@ -187,7 +187,7 @@ impl LeaderChecks {
 
 /// A voter's response to a leadership check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum VoterAnswer {
+pub(crate) enum VoterResponse {
     /// The voter has promised its vote to no other replica.
     Supported,
     /// The voter has promised its vote to another replica, or is not running.
@@ -233,21 +233,21 @@ impl Tally {
         let tally = Tally {
             open: Mutex::new(Some(open)),
         };
-        tally.count(leader, VoterAnswer::Supported);
+        tally.count(leader, VoterResponse::Supported);
         (Arc::new(tally), result)
     }
 
     /// Counts one voter's response. Each voter is counted once.
-    pub(crate) fn count(&self, voter: u64, answer: VoterAnswer) {
+    pub(crate) fn count(&self, voter: u64, response: VoterResponse) {
         let mut state = self.open.lock().expect("the mutex is not poisoned");
         let Some(open) = state.as_mut() else { return };
         open.left = open.left.saturating_sub(1);
-        match answer {
-            VoterAnswer::Supported => {
+        match response {
+            VoterResponse::Supported => {
                 open.supported.insert(voter);
             }
-            VoterAnswer::Outvoted => open.outvoted = true,
-            VoterAnswer::Silent => {}
+            VoterResponse::Outvoted => open.outvoted = true,
+            VoterResponse::Silent => {}
         }
         let result = match (majorities(&open.configs, &open.supported), open.left) {
             (true, _) => Ok(std::mem::take(&mut open.supported)),
@@ -275,16 +275,16 @@ mod tests {
 
     type Result = std::result::Result<(), ConfirmError>;
     /// The voter sets, their responses, and the expected result.
-    type TallyCase<'a> = (&'a [&'a [u64]], &'a [(u64, VoterAnswer)], Option<Result>);
+    type TallyCase<'a> = (&'a [&'a [u64]], &'a [(u64, VoterResponse)], Option<Result>);
 
-    /// Tallies `answers` in a group with these voters and leader 1, and returns the result, if decided.
-    fn tallied(configs: &[&[u64]], answers: &[(u64, VoterAnswer)]) -> Option<Result> {
+    /// Tallies `responses` in a group with these voters and leader 1, and returns the result, if decided.
+    fn tallied(configs: &[&[u64]], responses: &[(u64, VoterResponse)]) -> Option<Result> {
         let configs = configs
             .iter()
             .map(|voters| voters.iter().copied().collect());
         let (tally, mut result) = Tally::open(configs.collect(), 1);
-        for (voter, answer) in answers {
-            tally.count(*voter, *answer);
+        for (voter, response) in responses {
+            tally.count(*voter, *response);
         }
         result.try_recv().ok().map(|result| result.map(drop))
     }
@@ -336,7 +336,7 @@ mod tests {
 
     #[test]
     fn majority_of_each_voter_set_is_required() {
-        use VoterAnswer::{Outvoted, Silent, Supported};
+        use VoterResponse::{Outvoted, Silent, Supported};
         let outvoted = Err(ConfirmError::NotLeader { leader: None });
         let cases: &[TallyCase] = &[
             (&[&[1]], &[], Some(Ok(()))),
@@ -384,9 +384,9 @@ mod tests {
                 Some(outvoted.clone()),
             ),
         ];
-        for (configs, answers, expected) in cases {
-            let result = tallied(configs, answers);
-            assert_eq!(result, *expected, "{configs:?} {answers:?}");
+        for (configs, responses, expected) in cases {
+            let result = tallied(configs, responses);
+            assert_eq!(result, *expected, "{configs:?} {responses:?}");
         }
     }
 }

@@ -230,7 +230,7 @@ impl Inbox {
             Some(replica) => replica.log.is_blank(),
             None => !self.places.replicas().contains(&(to.group, to.replica)),
         };
-        reply(link, &frame, &wire::BlankAnswer { is_blank });
+        reply(link, &frame, &wire::BlankResponse { is_blank });
         Ok(())
     }
 

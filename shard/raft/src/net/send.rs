@@ -120,8 +120,8 @@ impl Dialer {
         limit: Duration,
     ) -> Result<Bytes, RPCError<TypeConfig>> {
         let peer = self.peer()?;
-        let answer = peer.call(service, Bytes::from(body), limit).await;
-        answer.map_err(rpc_error)
+        let response = peer.call(service, Bytes::from(body), limit).await;
+        response.map_err(rpc_error)
     }
 
     async fn request_vote(
@@ -297,7 +297,7 @@ impl NetStreamAppend<TypeConfig> for Dialer {
             let requests = paced(input, self.factory.log.outgoing.subscribe());
             let (acked, space) = (self.factory.acked.clone(), self.factory.space.clone());
             let needed = self.factory.log.needed.clone();
-            let answers = requests.map(move |(rpc, origin)| {
+            let responses = requests.map(move |(rpc, origin)| {
                 let last = rpc.entries.last().map(|entry| entry.log_id);
                 let (term, heartbeat_sent) =
                     (rpc.vote.leader_id.term, interval.map(|_| Instant::now()));
@@ -330,8 +330,8 @@ impl NetStreamAppend<TypeConfig> for Dialer {
                 };
                 answer.map(move |answer| origin.for_openraft(answer))
             });
-            let answers = answers.buffered(APPENDS_IN_FLIGHT_MAX);
-            Ok(until_failure(answers.filter_map(ready).boxed()))
+            let responses = responses.buffered(APPENDS_IN_FLIGHT_MAX);
+            Ok(until_failure(responses.filter_map(ready).boxed()))
         })
     }
 }

@@ -183,7 +183,7 @@ async fn send_chunks(
         }
         Ok::<_, SnapshotSendError>(read.map(|(chunk, reader)| (chunk, (reader, rate))))
     });
-    let answers = chunks
+    let responses = chunks
         .map(|chunk| {
             let pending = chunk.map(|chunk| {
                 sending.set_sent_bytes(progress.add(&chunk));
@@ -197,7 +197,7 @@ async fn send_chunks(
             }
         })
         .buffered(window);
-    let last = answers
+    let last = responses
         .try_fold(None, |_, response| async move {
             match response.accepted {
                 true => Ok(Some(response)),

@@ -79,7 +79,7 @@ fn fuzz_raft_messages() {
         });
         let _ = wire::VoteRequest::decode(bytes).map(|request| types::Vote::from(request.vote));
         let _ = wire::ReadIndexRequest::decode(bytes);
-        let _ = (wire::To::decode(bytes), wire::BlankAnswer::decode(bytes));
+        let _ = (wire::To::decode(bytes), wire::BlankResponse::decode(bytes));
         let _ = wire::TransferRequest::decode(bytes);
         let _ = wire::SnapshotChunk::decode(bytes);
         entry.is_ok() || applied.is_ok()

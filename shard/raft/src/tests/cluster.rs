@@ -72,8 +72,8 @@ async fn proposals_in_other_terms_or_on_followers_are_rejected() {
     let group = &cluster.nodes[&leader].group;
     let term = group.leadership().term;
     for wrong in [term - 1, term + 1] {
-        let answer = group.propose(wrong, Bytes::from_static(b"stale")).await;
-        let refused = within("a response", answer.unwrap()).await.err();
+        let response = group.propose(wrong, Bytes::from_static(b"stale")).await;
+        let refused = within("a response", response.unwrap()).await.err();
         assert!(
             matches!(refused, Some(ProposeError::NotLeader { .. })),
             "{refused:?}"
@@ -81,8 +81,8 @@ async fn proposals_in_other_terms_or_on_followers_are_rejected() {
     }
     let follower = if leader == 1 { 2 } else { 1 };
     let group = &cluster.nodes[&follower].group;
-    let answer = group.propose(term, Bytes::from_static(b"astray")).await;
-    let refused = within("a response", answer.unwrap()).await.err();
+    let response = group.propose(term, Bytes::from_static(b"astray")).await;
+    let refused = within("a response", response.unwrap()).await.err();
     let leader_is = Some(leader);
     assert_eq!(refused, Some(ProposeError::NotLeader { leader: leader_is }));
     let refused = within("a response", group.confirm()).await;

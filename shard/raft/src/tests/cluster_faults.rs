@@ -20,9 +20,9 @@ async fn new_leader_is_elected_when_the_leader_stops() {
     let term = old.leadership().term;
     let engine = cluster.stop(leader).await;
     until("the stopped replica steps down", || !old.leadership().here).await;
-    let answer = old.propose(term, Bytes::from_static(b"late")).await;
-    match answer {
-        Ok(answer) => assert!(within("a response", answer).await.is_err()),
+    let response = old.propose(term, Bytes::from_static(b"late")).await;
+    match response {
+        Ok(response) => assert!(within("a response", response).await.is_err()),
         Err(error) => assert!(matches!(error, ProposeError::Stopped(_)), "{error:?}"),
     }
     let confirmed = within("a response", old.confirm()).await;

@@ -289,14 +289,14 @@ impl RaftTestCluster {
     pub(super) async fn propose(&self, leader: u32, commands: Vec<Vec<u8>>) -> Vec<u64> {
         let group = &self.nodes[&leader].group;
         let term = group.leadership().term;
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for command in commands {
             let queued = group.propose(term, Bytes::from(command)).await;
-            answers.push(queued.unwrap());
+            responses.push(queued.unwrap());
         }
         let mut numbers = Vec::new();
-        for answer in answers {
-            let reply = within("a reply", answer).await.unwrap();
+        for response in responses {
+            let reply = within("a reply", response).await.unwrap();
             numbers.push(reply.take::<u64>().unwrap());
         }
         numbers

@@ -15,11 +15,11 @@ async fn propose_on(group: &Group, is_done: &AtomicBool) -> u64 {
     let term = group.leadership().term;
     let mut done = 0;
     while !is_done.load(Ordering::Relaxed) {
-        let answer = group
+        let response = group
             .propose(term, Bytes::from_static(b"on"))
             .await
             .unwrap();
-        match answer.await {
+        match response.await {
             Ok(_) => done += 1,
             Err(ProposeError::NotLeader { .. }) => break,
             // Any other error would leave the outcome unknown.

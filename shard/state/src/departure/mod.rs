@@ -65,7 +65,7 @@ impl PassSnapshot {
     fn now(view: &ReplicaView) -> PassSnapshot {
         PassSnapshot {
             through: view.resolved,
-            time: view.names.time,
+            time: view.idempotency.time,
             storage: view.storage,
             snapshot: view.engine.snapshot(),
             sent_keys: HashSet::new(),
@@ -154,7 +154,7 @@ impl Departure {
             after: None,
             entry: 0,
             time: 0,
-            names: view.names,
+            names: view.idempotency,
             index: IndexAccess::Undecided,
             changes: VecDeque::new(),
             omitted_through: 0,
@@ -238,7 +238,7 @@ impl Departure {
     /// Updates the compacted revision and the time from which ages count, so that a long pass prolongs the retention of
     /// neither history nor idempotency records.
     pub fn advance_time(&mut self, view: &ReplicaView) {
-        self.names = view.names;
+        self.names = view.idempotency;
         self.progress.compacted = self.progress.compacted.max(view.compacted);
     }
 

@@ -25,15 +25,15 @@ pub fn list_requests(
         keys::parse_idempotent(storage, key)
             .ok_or_else(|| corrupt("the key of an idempotency record"))
     };
-    let horizon = view.names.horizon.max(indexed_time(expired_before));
-    let names = IdempotencyKeys {
+    let horizon = view.idempotency.horizon.max(indexed_time(expired_before));
+    let idempotency = IdempotencyKeys {
         horizon,
-        ..view.names
+        ..view.idempotency
     };
     let mut next = (0, 0, 0);
     if cursor.term == term || is_indexed(cursor.time_ms) {
         next = (cursor.time_ms, cursor.session, cursor.sequence);
-    } else if (1..view.names.count).contains(&(cursor.newest as usize)) {
+    } else if (1..view.idempotency.count).contains(&(cursor.newest as usize)) {
         let mut scan = snapshot.scan(Space::State, &all.start, &all.end, Direction::Reverse)?;
         let mut count = 0;
         while count < cursor.newest as usize
@@ -58,7 +58,7 @@ pub fn list_requests(
             .iter()
             .map(|it| RECORD_BYTES + it.results.len())
             .sum::<usize>();
-        requests.extend(chunk.export(names));
+        requests.extend(chunk.export(idempotency));
     }
     // A later request may get the last timestamp again, with a lower ID.
     let (time_ms, session, sequence) = if more { next } else { (next.0, 0, 0) };

@@ -87,7 +87,7 @@ impl GroupState {
             locks: old.locks.successor(blockers),
             moves,
             taken: self.arrivals.taken,
-            names: self.idempotent.summary(),
+            idempotency: self.idempotent.summary(),
             is_following: self.ingest.is_following(),
             last_ingest: self.ingest.last_step(),
             separates_values: self.separates_values,

@@ -123,7 +123,7 @@ impl GroupState {
             return Ok(WriteVerdict::Committed {
                 revision: attempt.revision,
                 path: attempt.path.clone(),
-                answers: None,
+                responses: None,
             });
         }
         if !self.coordinates(&attempt) {
@@ -141,7 +141,7 @@ impl GroupState {
             self.attempts.remove(txn, decide.attempt);
             return Ok(WriteVerdict::Refused(WriteRejection::Aborted));
         }
-        let answers = self.execute(txn, &attempt, &decide.path, revision)?;
+        let responses = self.execute(txn, &attempt, &decide.path, revision)?;
         if let Some(routing) = self.routing.clone() {
             let home = routing.home_vnode(&attempt.key);
             let did = (home, outcome(revision), Bytes::new());
@@ -157,7 +157,7 @@ impl GroupState {
         Ok(WriteVerdict::Committed {
             revision,
             path,
-            answers,
+            responses,
         })
     }
 

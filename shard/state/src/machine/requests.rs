@@ -26,7 +26,7 @@ impl GroupState {
             return Ok(
                 record.map(|record| match record.fingerprint == fingerprint {
                     true => WriteVerdict::Done(record.outcome),
-                    false => WriteVerdict::Refused(WriteRejection::NameTaken),
+                    false => WriteVerdict::Refused(WriteRejection::IdempotencyKeyReused),
                 }),
             );
         }

@@ -45,7 +45,7 @@ impl GroupState {
             return refused(refusal);
         }
         let evaluated = self.evaluate(txn, &routing, &vnodes, (tree, &settle.parts), revision);
-        let (path, answers, mut written) = match evaluated {
+        let (path, responses, mut written) = match evaluated {
             Ok(evaluated) => evaluated,
             Err(ExecError::Problem(problem)) => return refused(WriteRejection::Problem(problem)),
             Err(ExecError::Engine(error)) => return Err(error),
@@ -75,7 +75,7 @@ impl GroupState {
         Ok(WriteVerdict::Committed {
             revision,
             path,
-            answers: Some(answers),
+            responses: Some(responses),
         })
     }
 }

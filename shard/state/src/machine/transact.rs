@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    self as api, Answer, Commit, CrossGroupCommit, Forget, Outcome, Part, Prepare, PreparedTxn,
+    self as api, Commit, CrossGroupCommit, Forget, OpResponse, Outcome, Part, Prepare, PreparedTxn,
     TxnDone, Write,
 };
 use caucus_api::{OutcomeKind, WriteAction};
@@ -129,7 +129,7 @@ impl GroupState {
             return Ok(WriteVerdict::Refused(refusal));
         }
         let evaluated = self.evaluate(txn, routing, vnodes, (tree, &[]), revision);
-        let (path, answers, mut written) = match evaluated {
+        let (path, responses, mut written) = match evaluated {
             Ok(evaluated) => evaluated,
             Err(ExecError::Problem(problem)) => {
                 return Ok(WriteVerdict::Refused(WriteRejection::Problem(problem)));
@@ -146,8 +146,8 @@ impl GroupState {
         self.highest = revision + (count - 1);
         Ok(WriteVerdict::Txn(TxnDone {
             revision,
-            answers: match self.needs_response {
-                true => txn::merge_answers(tree, &path, vec![answers]),
+            responses: match self.needs_response {
+                true => txn::merge_responses(tree, &path, vec![responses]),
                 false => Vec::new(),
             },
             path,
@@ -206,7 +206,7 @@ impl GroupState {
         vnodes: &VnodeRanges,
         (tree, others): (&api::Txn, &[Part]),
         revision: u64,
-    ) -> Result<(Vec<bool>, Vec<Answer>, TxnWrites), ExecError> {
+    ) -> Result<(Vec<bool>, Vec<OpResponse>, TxnWrites), ExecError> {
         let store = self.store(txn, routing, vnodes);
         let mut view = View::new(store, ReadAt::Now, revision).within(self.room);
         let evaluated = self.evaluate_in(&mut view, tree, others);
@@ -219,7 +219,7 @@ impl GroupState {
         view: &mut View<'_>,
         tree: &api::Txn,
         others: &[Part],
-    ) -> Result<(Vec<bool>, Vec<Answer>, TxnWrites), ExecError> {
+    ) -> Result<(Vec<bool>, Vec<OpResponse>, TxnWrites), ExecError> {
         let (store, revision) = (view.store, view.revision);
         let own = Part {
             compared: txn::survey(tree, view)?,
@@ -228,7 +228,7 @@ impl GroupState {
         let found = txn::merge_parts(others.iter().chain([&own]));
         let path = txn::path(tree, &txn::holds(tree, &found));
         let theirs = || others.iter().flat_map(|part| &part.problems);
-        let answers = match txn::answer(tree, &path, view) {
+        let responses = match txn::respond(tree, &path, view) {
             Err(ExecError::Problem(problem)) => {
                 let before = View::new(store, ReadAt::Now, revision).within(self.room);
                 let problems = txn::problems(tree, &before)?;
@@ -242,7 +242,7 @@ impl GroupState {
             return Err(ExecError::Problem(problem));
         }
         let results = if self.batch_rules.keeps_results() {
-            let own = view.is_response_replicated().then_some(&answers[..]);
+            let own = view.is_response_replicated().then_some(&responses[..]);
             txn::stored_results(tree, &path, revision, own, others)
         } else {
             Bytes::new()
@@ -254,7 +254,7 @@ impl GroupState {
             layers: view.layers.take(),
             leases: std::mem::take(&mut view.leases),
         };
-        Ok((path, answers, written))
+        Ok((path, responses, written))
     }
 
     fn store<'a>(
@@ -421,7 +421,7 @@ impl GroupState {
             return Ok(WriteVerdict::Committed {
                 revision: commit.revision,
                 path: commit.path.clone(),
-                answers: None,
+                responses: None,
             });
         };
         if self.coordinates(&attempt) {
@@ -434,10 +434,10 @@ impl GroupState {
             return Ok(WriteVerdict::Committed {
                 revision: commit.revision,
                 path: commit.path.clone(),
-                answers: None,
+                responses: None,
             });
         }
-        let answers = self.execute(txn, &attempt, &commit.path, commit.revision)?;
+        let responses = self.execute(txn, &attempt, &commit.path, commit.revision)?;
         self.attempts.remove(txn, commit.attempt);
         self.highest = self.highest.max(planted::unless(
             planted::COMMIT_LEAVES_HIGHEST,
@@ -451,7 +451,7 @@ impl GroupState {
         Ok(WriteVerdict::Committed {
             revision: commit.revision,
             path: commit.path.clone(),
-            answers,
+            responses,
         })
     }
 
@@ -462,7 +462,7 @@ impl GroupState {
         attempt: &PreparedTxn,
         path: &[bool],
         revision: u64,
-    ) -> Result<Option<Vec<Answer>>, Error> {
+    ) -> Result<Option<Vec<OpResponse>>, Error> {
         caucus_sync::invariant!(
             planted::any() || revision > attempt.floor,
             "a commit revision must exceed the floor of its Prepare (shard/protocols/transactions.md)"
@@ -477,7 +477,7 @@ impl GroupState {
         let mut view = View::decided(store, revision);
         view.leases.keeps_prepared_attaches =
             self.arrivals.taken > 0 && self.batch_rules.keeps_prepared_attaches();
-        let answers = txn::answer_decided(tree, path, &mut view)?;
+        let responses = txn::respond_decided(tree, path, &mut view)?;
         let (written, event_orders, leases) = (view.written, view.event_orders, view.leases);
         self.scanned_bytes = view.scanned_bytes.get();
         self.published.load().transacted(&routing, tree, &written);
@@ -486,7 +486,7 @@ impl GroupState {
         effects.install_leases(&routing, leases);
         let commit = |prepare| CrossGroupCommit::new(prepare, attempt.attempt, revision, path);
         self.attempts.commits.extend(prepare.map(commit));
-        Ok(answers)
+        Ok(responses)
     }
 
     /// Aborts an undecided attempt.
@@ -495,7 +495,7 @@ impl GroupState {
             Some(decided) if decided.revision > 0 => WriteVerdict::Committed {
                 revision: decided.revision,
                 path: decided.path.clone(),
-                answers: None,
+                responses: None,
             },
             Some(_) => {
                 self.attempts.remove(txn, attempt);

@@ -58,8 +58,8 @@ fn mine_and_theirs() -> (&'static [u8], &'static [u8]) {
 
 /// Applies a history entry by entry and checks each result.
 fn follow(history: &GeneratedHistory, rig: &mut StateHarness) {
-    let answers = rig.one_by_one(&history.entries);
-    let verdicts = answers.into_iter().map(|a| a.map(|a| a.verdicts));
+    let responses = rig.one_by_one(&history.entries);
+    let verdicts = responses.into_iter().map(|a| a.map(|a| a.verdicts));
     assert_eq!(verdicts.collect::<Vec<_>>(), history.verdicts);
 }
 
@@ -73,8 +73,8 @@ fn nothing_is_owned_before_the_first_command() {
     let mut rig = StateHarness::memory(10);
     rig.round(&[]);
     let before = rig.dump();
-    let answers = rig.round(&[TestLogEntry { index: 1, command }]);
-    let verdicts = answers[0].clone().unwrap().verdicts;
+    let responses = rig.round(&[TestLogEntry { index: 1, command }]);
+    let verdicts = responses[0].clone().unwrap().verdicts;
     assert_eq!(verdicts, [WriteVerdict::Refused(WriteRejection::Moved)]);
     assert_eq!(rig.dump(), before);
 }
@@ -98,8 +98,8 @@ fn rejected_writes_change_nothing() {
     refused.writes.push(other_rules.encode_to_vec().into());
     refused.writes.push(Bytes::from_static(b"\xff"));
     history.batch(refused);
-    let answers = rig.round(&history.entries[2..]);
-    let verdicts = answers[0].clone().unwrap().verdicts;
+    let responses = rig.round(&history.entries[2..]);
+    let verdicts = responses[0].clone().unwrap().verdicts;
     let reasons = [
         WriteRejection::Overtaken,
         WriteRejection::Moved,
@@ -113,9 +113,9 @@ fn rejected_writes_change_nothing() {
     // The same request ids are therefore still fresh.
     let again = vec![put(1, 2, 0, mine, b"y"), put(1, 4, 0, mine, b"z")];
     history.batch(batch(6, again));
-    let answers = rig.round(&history.entries[3..]);
+    let responses = rig.round(&history.entries[3..]);
     assert_eq!(
-        Some(answers[0].clone().unwrap().verdicts),
+        Some(responses[0].clone().unwrap().verdicts),
         history.verdicts[3]
     );
     assert_eq!(rig.published.view().highest, 7);
@@ -133,9 +133,9 @@ fn request_id_executes_once_within_and_across_entries() {
     let mut rig = rig.restart();
     assert_eq!(rig.published.view().highest, 5);
     history.batch(batch(12, vec![write]));
-    let answers = rig.round(&history.entries[3..]);
-    let WriteVerdict::Done(outcome) = answers[0].clone().unwrap().verdicts[0] else {
-        panic!("{answers:?}");
+    let responses = rig.round(&history.entries[3..]);
+    let WriteVerdict::Done(outcome) = responses[0].clone().unwrap().verdicts[0] else {
+        panic!("{responses:?}");
     };
     assert_eq!((outcome.revision, outcome.version), (5, 1));
 }
@@ -168,8 +168,8 @@ fn evicted_session_does_not_reappear_after_a_restart() {
     let mut restarted = StateHarness::memory(3);
     restarted.one_by_one(&history.entries[..cut]);
     let mut restarted = restarted.restart();
-    let answers = restarted.one_by_one(&history.entries[cut..]);
-    let verdicts = answers.into_iter().map(|a| a.map(|a| a.verdicts));
+    let responses = restarted.one_by_one(&history.entries[cut..]);
+    let verdicts = responses.into_iter().map(|a| a.map(|a| a.verdicts));
     assert_eq!(verdicts.collect::<Vec<_>>(), history.verdicts[cut..]);
     assert_eq!(restarted.dump(), straight.dump());
 }

@@ -94,12 +94,12 @@ fn incomplete_snapshot_is_detected() {
             let mut straight = StateHarness::memory(items_max);
             straight.one_by_one(&history.entries[..half]);
             let mut lacking = straight.restore_without(kind);
-            let answers = straight.one_by_one(&history.entries[half..]);
+            let responses = straight.one_by_one(&history.entries[half..]);
             // Compare only results and the published hash. Kinds that only readers use are checked through reads.
             let replayed = lacking.one_by_one(&history.entries[half..]);
             let silent = [state_kind::HISTORY, state_kind::CHANGES].contains(&kind);
             let indexed = [state_kind::ATTACHED, state_kind::VALUE].contains(&kind);
-            let differs = replayed != answers
+            let differs = replayed != responses
                 || (indexed && super::check::check(&lacking, &history).is_err())
                 || lacking.published.view().applied != straight.published.view().applied
                 || (silent && super::check::check_history(&lacking, &history).is_err());
@@ -178,7 +178,9 @@ fn kind(verdict: &WriteVerdict) -> String {
         WriteVerdict::Done(_) | WriteVerdict::Repeated(_) => "Done".to_owned(),
         WriteVerdict::Txn(_) => "Txn".to_owned(),
         WriteVerdict::Prepared { .. } => "Prepared".to_owned(),
-        WriteVerdict::Committed { answers: None, .. } => "Committed before".to_owned(),
+        WriteVerdict::Committed {
+            responses: None, ..
+        } => "Committed before".to_owned(),
         WriteVerdict::Committed { .. } => "Committed".to_owned(),
         WriteVerdict::Stepped => "Stepped".to_owned(),
         WriteVerdict::Refused(WriteRejection::Problem(problem)) => format!("{:?}", problem.kind()),

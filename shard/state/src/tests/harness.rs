@@ -116,7 +116,7 @@ impl StateHarness {
         entries: &[TestLogEntry],
     ) -> Result<Vec<Option<T>>, Error> {
         let mut txn = Txn::new(StateView::new(self.engine.clone(), self.storage));
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for entry in entries {
             let reply = self.state.apply(
                 &mut txn,
@@ -124,7 +124,7 @@ impl StateHarness {
                 entry.command.clone(),
                 self.responds,
             );
-            answers.push(reply?.take());
+            responses.push(reply?.take());
             self.applied = entry.index;
         }
         self.state.finish(&mut txn).unwrap();
@@ -132,7 +132,7 @@ impl StateHarness {
         txn.put(keys::meta(self.storage, META_APPLIED), applied);
         self.engine.write(txn.into_batch().essential()).unwrap();
         self.state.published(at(self.applied));
-        Ok(answers)
+        Ok(responses)
     }
 
     /// Applies each entry in its own round.

@@ -108,8 +108,8 @@ impl HistoryFixture {
             index: self.index,
             command: command(kind),
         };
-        let answers = self.rig().round(&[entry]);
-        answers[0]
+        let responses = self.rig().round(&[entry]);
+        responses[0]
             .clone()
             .map_or_else(Vec::new, |applied| applied.verdicts)
     }

@@ -539,7 +539,7 @@ impl GeneratedHistory {
                 let part = Part {
                     compared: compared.collect(),
                     problems: (wrong % 8 == 0).then_some(problem).into_iter().collect(),
-                    answers: Vec::new(),
+                    responses: Vec::new(),
                 };
                 WriteAction::Settle(Settle {
                     prepare: Some(prepare),

@@ -52,7 +52,7 @@ fn stored(group: &MoveGroup) -> [usize; 2] {
         chunks.map(|it| it.records.len()).sum(),
         group.rig.pairs_of(state_kind::IDEMPOTENCY_INDEX),
     ];
-    assert_eq!(group.rig.published.view().names.count, counts[0]);
+    assert_eq!(group.rig.published.view().idempotency.count, counts[0]);
     counts
 }
 
@@ -127,7 +127,7 @@ fn a_promotion_replaces_the_records_and_keeps_the_ages() {
         assert_eq!(standby.moves(CommandBody::Ingest(ingest)), MoveStep::Done);
     }
     assert!((2470..=2500).contains(&stored(&standby)[1]));
-    let now = standby.rig.published.view().names.time;
+    let now = standby.rig.published.view().idempotency.time;
     assert_eq!(send(&mut standby, now + 100, 2998..3000), [true, false]);
     assert_eq!(send(&mut standby, now + 101, 2998..3000), [false, true]);
 }

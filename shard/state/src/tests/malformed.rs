@@ -57,13 +57,13 @@ proptest! {
 ..Batch::default()
 };
         let read = caucus_api::shard::Write::decode(&bytes[..]);
-        let answers = rig.try_round(&[next(2, command(CommandBody::Batch(batch)))]);
-        let Ok(answers) = answers else {
+        let responses = rig.try_round(&[next(2, command(CommandBody::Batch(batch)))]);
+        let Ok(responses) = responses else {
             prop_assert!(read.is_ok_and(|write| write.action.is_none()));
             prop_assert_eq!(rig.dump(), before);
             return Ok(());
         };
-        let verdicts = answers.into_iter().flatten().flat_map(|applied| applied.verdicts);
+        let verdicts = responses.into_iter().flatten().flat_map(|applied| applied.verdicts);
         let verdicts: Vec<_> = verdicts.collect();
         prop_assert_eq!(verdicts.len(), 1);
         if let WriteVerdict::Refused(_) = verdicts[0] {
@@ -88,23 +88,23 @@ proptest! {
             entry.command = damage.command(&entry.command);
         }
         let (mut one, mut other) = (StateHarness::memory(5), StateHarness::memory(5));
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         one.round(&[]);
         for entry in &entries {
             let before = one.dump();
-            let Ok(answer) = one.try_round(std::slice::from_ref(entry)) else {
+            let Ok(response) = one.try_round(std::slice::from_ref(entry)) else {
                 // The command is unknown and stops every replica.
                 prop_assert_eq!(one.dump(), before);
                 one = one.restart();
                 one.round(&[]);
                 break;
             };
-            if leaves_no_trace(&entry.command, &answer[0]) {
+            if leaves_no_trace(&entry.command, &response[0]) {
                 prop_assert_eq!(one.dump(), before);
             }
-            answers.extend(answer);
+            responses.extend(response);
         }
-        prop_assert_eq!(&answers, &other.round(&entries[..answers.len()]));
+        prop_assert_eq!(&responses, &other.round(&entries[..responses.len()]));
         prop_assert_eq!(one.logical_state(), other.logical_state());
         prop_assert_eq!(one.published.view().applied, other.published.view().applied);
         let dump = one.dump();
@@ -194,9 +194,9 @@ impl ByteMutation {
 }
 
 /// Whether an entry's result implies that it changed nothing.
-fn leaves_no_trace(bytes: &Bytes, answer: &Option<AppliedBatch>) -> bool {
+fn leaves_no_trace(bytes: &Bytes, response: &Option<AppliedBatch>) -> bool {
     let command = Command::decode(bytes.clone()).ok().and_then(|c| c.command);
-    match (command, answer) {
+    match (command, response) {
         (None, _) => true,
         (Some(CommandBody::Batch(batch)), Some(applied)) => {
             // `Aborted` may remove the attempt.
@@ -241,8 +241,8 @@ fn nested_transactions_decode_up_to_the_depth_limit() {
             writes: vec![write.into()],
             ..Batch::default()
         };
-        let answers = rig.round(&[next(index, command(CommandBody::Batch(batch)))]);
-        let verdict = answers[0].clone().unwrap().verdicts[0].clone();
+        let responses = rig.round(&[next(index, command(CommandBody::Batch(batch)))]);
+        let verdict = responses[0].clone().unwrap().verdicts[0].clone();
         match verdict {
             WriteVerdict::Refused(WriteRejection::Malformed) => assert!(depth >= 48, "{depth}"),
             // Later writes are rejected as overtaken, which still shows that they were decoded.
@@ -316,8 +316,8 @@ fn revisions_do_not_wrap_at_the_maximum() {
         ..Batch::default()
     });
     let mut rig = StateHarness::memory(10);
-    let answers = rig.one_by_one(&history.entries);
-    let verdicts = answers[1].clone().unwrap().verdicts;
+    let responses = rig.one_by_one(&history.entries);
+    let verdicts = responses[1].clone().unwrap().verdicts;
     assert_eq!(Some(verdicts.clone()), history.verdicts[1]);
     assert_eq!(
         verdicts[3],

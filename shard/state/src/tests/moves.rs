@@ -63,8 +63,8 @@ impl MoveGroup {
             index: self.index,
             command: command.encode_to_vec().into(),
         };
-        let mut answers = self.rig.answered(&[entry]).unwrap();
-        answers.pop().flatten()
+        let mut responses = self.rig.answered(&[entry]).unwrap();
+        responses.pop().flatten()
     }
 
     /// Takes the next step of the conversion, as a leader does. Returns `false` if none remains.

@@ -113,13 +113,13 @@ pub(super) fn matches_model(
         }
         let mut highest = rig.published.view().highest;
         for at in done..history.entries.len() {
-            let answers = rig.round(&history.entries[at..=at]);
-            let mut verdicts = answers[0].clone().map(|applied| applied.verdicts);
+            let responses = rig.round(&history.entries[at..=at]);
+            let mut verdicts = responses[0].clone().map(|applied| applied.verdicts);
             for verdict in verdicts.iter_mut().flatten() {
                 history.model.check_results(verdict)?;
             }
             same!(verdicts, history.verdicts[at], "the results of entry {at}");
-            if let Some(applied) = &answers[0] {
+            if let Some(applied) = &responses[0] {
                 same!(applied.highest, rig.published.view().highest);
             }
             same!(
@@ -167,8 +167,8 @@ fn state_is_independent_of_the_apply_batch_size() {
         let mut singly = StateHarness::memory(items_max);
         let mut gathered = StateHarness::memory(items_max);
         for round in rounds(&history.entries, &sizes) {
-            let answers = singly.one_by_one(round);
-            same!(gathered.round(round), answers, "the results");
+            let responses = singly.one_by_one(round);
+            same!(gathered.round(round), responses, "the results");
             same!(
                 gathered.published.view().applied,
                 singly.published.view().applied,
@@ -194,15 +194,15 @@ fn replay_restart_and_snapshot_preserve_the_state() {
         let rounds = rounds(&history.entries, &sizes);
         let half = rounds.len() / 2;
         let apply = |rig: &mut StateHarness, rounds: &[&[TestLogEntry]]| {
-            let answers = rounds.iter().flat_map(|round| rig.round(round));
-            answers.collect::<Vec<_>>()
+            let responses = rounds.iter().flat_map(|round| rig.round(round));
+            responses.collect::<Vec<_>>()
         };
         let mut straight = StateHarness::memory(items_max);
         apply(&mut straight, &rounds[..half]);
         let restored = straight.restore();
         same!(restored.dump(), straight.dump(), "the snapshot");
         let at_half = straight.published.view().applied;
-        let answers = apply(&mut straight, &rounds[half..]);
+        let responses = apply(&mut straight, &rounds[half..]);
         let bytes = hash(&straight.dump());
 
         let mut replayed = StateHarness::memory(items_max);
@@ -215,7 +215,7 @@ fn replay_restart_and_snapshot_preserve_the_state() {
         let restarted = restarted.restart();
         for mut other in [restarted, restored] {
             same!(other.published.view().applied, at_half, "the initial hash");
-            same!(apply(&mut other, &rounds[half..]), answers, "the results");
+            same!(apply(&mut other, &rounds[half..]), responses, "the results");
             same!(other.dump(), straight.dump(), "the state");
             same!(hash(&other.dump()), bytes);
             same!(

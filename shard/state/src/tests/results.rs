@@ -148,7 +148,7 @@ fn a_follower_stores_the_same_results_as_its_leader() {
             panic!("{verdicts:?}");
         };
         assert_eq!(stored.path, [true]);
-        assert_eq!(!stored.answers.is_empty(), is_stored, "{revision}");
+        assert_eq!(!stored.responses.is_empty(), is_stored, "{revision}");
         assert_eq!(leader.rig.dump(), follower.rig.dump());
     }
 }

@@ -229,7 +229,7 @@ fn idempotency_keys_that_come_with_a_range_count_as_copies() {
     all.groups[0].done(revision, &write);
     all.move_keys((4, KEYS - 1), 1, false);
     let groups = all.groups.map(MoveGroup::restart);
-    let counts = groups.map(|group| group.rig.published.view().names);
+    let counts = groups.map(|group| group.rig.published.view().idempotency);
     assert_eq!(
         counts.map(|it| (it.count, it.copies)),
         [(1, 0), (1, 1), (0, 0)]

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use caucus_api::shard::range_read::Order;
 use caucus_api::shard::{Delete, Filter, List, RangeRead, Remove, Txn};
 use caucus_api::txn::TxnBuilder;
-use caucus_api::{TxnOp, TxnOpAnswer, WriteAction};
+use caucus_api::{TxnOp, TxnOpResponse, WriteAction};
 use caucus_engine::keys::state_kind;
 use caucus_ring::VnodeSet;
 
@@ -208,7 +208,7 @@ fn a_transaction_reads_only_the_values_that_it_returns() {
         for (range, values_read) in ranges {
             let work = pods.work(|pods| {
                 let done = pods.transact(only(TxnOp::Range(range)));
-                let Some(TxnOpAnswer::Ranged(ranged)) = &done.answers[0].answer else {
+                let Some(TxnOpResponse::Ranged(ranged)) = &done.responses[0].response else {
                     panic!("{done:?}");
                 };
                 let records = ranged.items.iter().flat_map(|item| &item.record);

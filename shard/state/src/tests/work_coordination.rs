@@ -6,7 +6,7 @@ use caucus_api::shard::{
     Znodes,
 };
 use caucus_api::txn::{TxnBuilder, lease_step};
-use caucus_api::{LeaseStepKind, TxnOp, TxnOpAnswer, WriteAction, ZnodeStepKind, znode};
+use caucus_api::{LeaseStepKind, TxnOp, TxnOpResponse, WriteAction, ZnodeStepKind, znode};
 
 use super::super::{WriteVerdict, leases};
 use super::pods::{PodStore, VALUE_BYTES, key, put, span, value};
@@ -177,7 +177,7 @@ fn execute(pods: &mut PodStore, step: ZnodeStep) {
         ..Znodes::default()
     };
     let done = pods.transact(only(TxnOp::Znodes(znodes)));
-    let Some(TxnOpAnswer::Znodes(done)) = &done.answers[0].answer else {
+    let Some(TxnOpResponse::Znodes(done)) = &done.responses[0].response else {
         panic!("{done:?}");
     };
     assert_eq!(done.refusal, 0, "{done:?}");

@@ -9,7 +9,7 @@ use caucus_api::shard::{
 };
 use caucus_api::txn::{below, lease_step, only};
 use caucus_api::{
-    CommandBody, LeaseStepKind, ProblemKind, TxnOp, TxnOpAnswer, WriteAction, ZnodeKind,
+    CommandBody, LeaseStepKind, ProblemKind, TxnOp, TxnOpResponse, WriteAction, ZnodeKind,
     ZnodeRefusal, ZnodeStepKind, znode,
 };
 use caucus_planted::NameProfile;
@@ -147,10 +147,10 @@ impl ZnodeFixture {
 
     fn done(&mut self, steps: Vec<ZnodeStep>) -> ZnodesDone {
         let znodes = TxnOp::Znodes(self.operation_of(steps));
-        let answer = self.txn(vec![znodes]).unwrap().answers.remove(0).answer;
-        match answer {
-            Some(TxnOpAnswer::Znodes(done)) => done,
-            answer => panic!("{answer:?}"),
+        let response = self.txn(vec![znodes]).unwrap().responses.remove(0).response;
+        match response {
+            Some(TxnOpResponse::Znodes(done)) => done,
+            response => panic!("{response:?}"),
         }
     }
 

@@ -4,7 +4,7 @@
 use caucus_api::TxnOp;
 use caucus_api::arrange::cuts_first;
 use caucus_api::shard::range_read::Target;
-use caucus_api::shard::{Answer, Operation, Participant, Prepare, RangeRead, Txn};
+use caucus_api::shard::{OpResponse, Operation, Participant, Prepare, RangeRead, Txn};
 use caucus_ring::VnodeRanges;
 
 use super::tree;
@@ -92,12 +92,12 @@ pub fn small_reads(txn: &Txn, path: Option<&[bool]>) -> Txn {
 
 /// Converts a reader's results for [`small_reads`] into one result per operation on the path. Returns `None` if a
 /// result is missing.
-pub fn align_reads(txn: &Txn, path: &[bool], results: Vec<Answer>) -> Option<Vec<Answer>> {
+pub fn align_reads(txn: &Txn, path: &[bool], results: Vec<OpResponse>) -> Option<Vec<OpResponse>> {
     let mut results = results.into_iter();
     let steps = tree::chosen(txn, path).into_iter();
     let aligned = steps.map(|step| match small_read(step.operation) {
         Some(_) => results.next(),
-        None => Some(Answer::default()),
+        None => Some(OpResponse::default()),
     });
     aligned.collect()
 }

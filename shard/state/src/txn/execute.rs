@@ -6,11 +6,11 @@ use caucus_api::limits::{NUMBER_TYPE, VALUE_BYTES_MAX};
 use caucus_api::shard::change::By;
 use caucus_api::shard::range_read::Target;
 use caucus_api::shard::{
-    Answer, Change, Changed, Item, Place, Placed, Problem, Put, RangeRead, Ranged, Record, Remove,
-    Removed, Span, Txn,
+    Change, Changed, Item, OpResponse, Place, Placed, Problem, Put, RangeRead, Ranged, Record,
+    Remove, Removed, Span, Txn,
 };
 use caucus_api::txn::only;
-use caucus_api::{ProblemKind, TxnOp, TxnOpAnswer};
+use caucus_api::{ProblemKind, TxnOp, TxnOpResponse};
 
 use super::tree::{self, NumberedOp};
 use super::view::{ExecError, Unread, View};
@@ -112,68 +112,72 @@ fn may_put(place: &Place, old: Option<&Record>, view: &View<'_>) -> Result<u64, 
 
 /// Executes this group's share of the operations on a path. Returns one response per operation, empty for those of
 /// other groups. Writes are buffered in the view.
-pub fn answer(txn: &Txn, path: &[bool], view: &mut View<'_>) -> Result<Vec<Answer>, ExecError> {
+pub fn respond(
+    txn: &Txn,
+    path: &[bool],
+    view: &mut View<'_>,
+) -> Result<Vec<OpResponse>, ExecError> {
     let (first, is_series) = (view.revision, series::is_series(txn));
     if is_series {
         view.begin_series(txn.then.len());
     }
     let steps = tree::chosen(txn, path).into_iter().zip(0..);
-    let answers = steps.map(|(step, offset)| {
+    let responses = steps.map(|(step, offset)| {
         if is_series {
             view.revision = first.saturating_add(offset);
         }
         execute(&step, view).map_err(|failure| failure.of(step.number))
     });
-    answers.collect()
+    responses.collect()
 }
 
-/// Like `answer`, for a decided transaction. Prepare found no problem on this path and the locks keep it so, except
+/// Like `respond`, for a decided transaction. Prepare found no problem on this path and the locks keep it so, except
 /// that history to be read may have been compacted since. All other operations still execute in that case, and the
 /// result is `None` because the responses are unavailable.
-pub(crate) fn answer_decided(
+pub(crate) fn respond_decided(
     txn: &Txn,
     path: &[bool],
     view: &mut View<'_>,
-) -> Result<Option<Vec<Answer>>, caucus_engine::Error> {
-    let mut answers = Some(Vec::new());
+) -> Result<Option<Vec<OpResponse>>, caucus_engine::Error> {
+    let mut responses = Some(Vec::new());
     for step in tree::chosen(txn, path) {
         match execute(&step, view) {
-            Ok(answer) => {
-                if let Some(answers) = &mut answers {
-                    answers.push(answer);
+            Ok(response) => {
+                if let Some(responses) = &mut responses {
+                    responses.push(response);
                 }
             }
             Err(ExecError::Engine(error)) => return Err(error),
-            Err(ExecError::Problem(_)) => answers = None,
+            Err(ExecError::Problem(_)) => responses = None,
         }
     }
-    Ok(answers)
+    Ok(responses)
 }
 
-pub(super) fn execute(step: &NumberedOp<'_>, view: &mut View<'_>) -> Result<Answer, ExecError> {
+pub(super) fn execute(step: &NumberedOp<'_>, view: &mut View<'_>) -> Result<OpResponse, ExecError> {
     let others = |span: &Option<Span>| {
         let key = span.as_ref().filter(|span| !span.range);
         key.is_some_and(|span| view.mine(&span.start).is_none())
     };
     let order = step.operation.event_order;
-    let answer = match &step.operation.operation {
+    let response = match &step.operation.operation {
         Some(TxnOp::Range(range)) if others(&range.span) => None,
         Some(TxnOp::Remove(remove)) if others(&remove.span) => None,
         Some(TxnOp::Range(range)) if range.aside => {
-            Some(TxnOpAnswer::Ranged(read_aside(range, view)?))
+            Some(TxnOpResponse::Ranged(read_aside(range, view)?))
         }
-        Some(TxnOp::Range(range)) => Some(TxnOpAnswer::Ranged(read(range, view)?)),
-        Some(TxnOp::Place(place)) => put(place, order, view)?.map(TxnOpAnswer::Placed),
-        Some(TxnOp::Remove(remove)) => Some(TxnOpAnswer::Removed(delete(remove, order, view)?)),
-        Some(TxnOp::Change(change)) => compute(change, view)?.map(TxnOpAnswer::Changed),
-        Some(TxnOp::Lease(step)) => view.lease(step)?.map(TxnOpAnswer::Lease),
+        Some(TxnOp::Range(range)) => Some(TxnOpResponse::Ranged(read(range, view)?)),
+        Some(TxnOp::Place(place)) => put(place, order, view)?.map(TxnOpResponse::Placed),
+        Some(TxnOp::Remove(remove)) => Some(TxnOpResponse::Removed(delete(remove, order, view)?)),
+        Some(TxnOp::Change(change)) => compute(change, view)?.map(TxnOpResponse::Changed),
+        Some(TxnOp::Lease(step)) => view.lease(step)?.map(TxnOpResponse::Lease),
         Some(TxnOp::Sequence(sequence)) => {
-            sequence::place(sequence, view)?.map(TxnOpAnswer::Sequenced)
+            sequence::place(sequence, view)?.map(TxnOpResponse::Sequenced)
         }
-        Some(TxnOp::Znodes(znodes)) => znode::execute(znodes, view)?.map(TxnOpAnswer::Znodes),
+        Some(TxnOp::Znodes(znodes)) => znode::execute(znodes, view)?.map(TxnOpResponse::Znodes),
         Some(TxnOp::Txn(_)) | None => None,
     };
-    Ok(Answer { answer })
+    Ok(OpResponse { response })
 }
 
 /// Whether the operations on a path would change the state.

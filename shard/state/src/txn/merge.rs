@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use caucus_api::arrange::arrange;
-use caucus_api::shard::{Answer, Compared, Part, Placed, Removed, Txn};
-use caucus_api::{TxnOp, TxnOpAnswer};
+use caucus_api::shard::{Compared, OpResponse, Part, Placed, Removed, Txn};
+use caucus_api::{TxnOp, TxnOpResponse};
 use caucus_engine::run_in_place;
 
 use super::tree;
@@ -25,28 +25,28 @@ pub fn merge_parts<'p>(parts: impl IntoIterator<Item = &'p Part>) -> tree::Short
 }
 
 /// Merges the responses of all groups into one response per operation on a path.
-pub fn merge_answers(txn: &Txn, path: &[bool], parts: Vec<Vec<Answer>>) -> Vec<Answer> {
+pub fn merge_responses(txn: &Txn, path: &[bool], parts: Vec<Vec<OpResponse>>) -> Vec<OpResponse> {
     let steps = tree::chosen(txn, path);
     let mut parts: tree::ShortList<_> = parts.into_iter().map(Vec::into_iter).collect();
-    let answers = steps.into_iter().map(|step| {
-        let answers = parts.iter_mut().filter_map(Iterator::next);
-        let kinds = answers.filter_map(|answer| answer.answer);
-        Answer {
-            answer: merge(step.operation.operation.as_ref(), kinds),
+    let responses = steps.into_iter().map(|step| {
+        let responses = parts.iter_mut().filter_map(Iterator::next);
+        let kinds = responses.filter_map(|response| response.response);
+        OpResponse {
+            response: merge(step.operation.operation.as_ref(), kinds),
         }
     });
-    answers.collect()
+    responses.collect()
 }
 
 /// Returns all responses if one group's responses determine them. An operation that runs only in other groups must then
 /// have a constant response.
-pub fn known(txn: &Txn, path: &[bool], own: &[Answer]) -> Option<Vec<Answer>> {
+pub fn known(txn: &Txn, path: &[bool], own: &[OpResponse]) -> Option<Vec<OpResponse>> {
     let steps = tree::chosen(txn, path);
-    let answers = steps.iter().zip(own).map(|(step, own)| {
+    let responses = steps.iter().zip(own).map(|(step, own)| {
         let is_whole = match &step.operation.operation {
-            Some(TxnOp::Place(place)) if own.answer.is_none() => {
-                let answer = Some(TxnOpAnswer::Placed(Placed::default()));
-                return (!place.previous).then_some(Answer { answer });
+            Some(TxnOp::Place(place)) if own.response.is_none() => {
+                let response = Some(TxnOpResponse::Placed(Placed::default()));
+                return (!place.previous).then_some(OpResponse { response });
             }
             Some(
                 TxnOp::Place(_)
@@ -59,21 +59,21 @@ pub fn known(txn: &Txn, path: &[bool], own: &[Answer]) -> Option<Vec<Answer>> {
             Some(TxnOp::Range(range)) => range.span.as_ref().is_some_and(|span| !span.range),
             Some(TxnOp::Txn(_)) | None => false,
         };
-        let parts = own.answer.iter().cloned();
-        let answer = merge(step.operation.operation.as_ref(), parts);
-        (is_whole && own.answer.is_some()).then_some(Answer { answer })
+        let parts = own.response.iter().cloned();
+        let response = merge(step.operation.operation.as_ref(), parts);
+        (is_whole && own.response.is_some()).then_some(OpResponse { response })
     });
-    let answers: Option<Vec<Answer>> = answers.collect();
-    answers.filter(|answers| answers.len() == steps.len())
+    let responses: Option<Vec<OpResponse>> = responses.collect();
+    responses.filter(|responses| responses.len() == steps.len())
 }
 
 /// Merges the responses to one operation. It consumes all of them, which advances each group to its next response.
-fn merge(op: Option<&TxnOp>, kinds: impl Iterator<Item = TxnOpAnswer>) -> Option<TxnOpAnswer> {
+fn merge(op: Option<&TxnOp>, kinds: impl Iterator<Item = TxnOpResponse>) -> Option<TxnOpResponse> {
     match op {
         Some(TxnOp::Range(range)) => {
             let (mut items, mut count, mut more) = (Vec::new(), 0, false);
             for kind in kinds {
-                if let TxnOpAnswer::Ranged(ranged) = kind {
+                if let TxnOpResponse::Ranged(ranged) = kind {
                     items.extend(ranged.items);
                     count += ranged.count;
                     more |= ranged.more;
@@ -92,18 +92,18 @@ fn merge(op: Option<&TxnOp>, kinds: impl Iterator<Item = TxnOpAnswer>) -> Option
                     .filter_map(|item| item.record.as_mut());
                 records.for_each(|record| record.value = Bytes::new());
             }
-            Some(TxnOpAnswer::Ranged(ranged))
+            Some(TxnOpResponse::Ranged(ranged))
         }
         Some(TxnOp::Remove(_)) => {
             let mut all = Removed::default();
             for kind in kinds {
-                if let TxnOpAnswer::Removed(removed) = kind {
+                if let TxnOpResponse::Removed(removed) = kind {
                     all.count += removed.count;
                     all.previous.extend(removed.previous);
                 }
             }
             all.previous.sort_by(|a, b| a.key.cmp(&b.key));
-            Some(TxnOpAnswer::Removed(all))
+            Some(TxnOpResponse::Removed(all))
         }
         // These operations access one key, and so one group.
         Some(

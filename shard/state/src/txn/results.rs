@@ -1,11 +1,13 @@
 //! The results that are stored with a transaction's outcome, so that a retry needs no history (shard/protocols/request-ids.md).
 
 use bytes::Bytes;
-use caucus_api::shard::{Answer, Item, Part, Placed, Ranged, Record, Txn, TxnDone, VotedAnswer};
-use caucus_api::{TxnOp, TxnOpAnswer};
+use caucus_api::shard::{
+    Item, OpResponse, Part, Placed, Ranged, Record, Txn, TxnDone, VotedResponse,
+};
+use caucus_api::{TxnOp, TxnOpResponse};
 use prost::Message;
 
-use super::merge::{known, merge_answers};
+use super::merge::{known, merge_responses};
 use super::tree::{self, NumberedOp};
 use crate::packing::SEPARATE_BYTES_MIN;
 
@@ -20,31 +22,31 @@ pub(crate) fn stored_results(
     txn: &Txn,
     path: &[bool],
     revision: u64,
-    own: Option<&[Answer]>,
+    own: Option<&[OpResponse]>,
     votes: &[Part],
 ) -> Bytes {
-    let answers = own.and_then(|own| small_answers(txn, path, revision, own, votes));
+    let responses = own.and_then(|own| small_responses(txn, path, revision, own, votes));
     let stored = TxnDone {
         path: path.to_vec(),
-        answers: answers.unwrap_or_default(),
+        responses: responses.unwrap_or_default(),
         ..TxnDone::default()
     };
     stored.encode_to_vec().into()
 }
 
-fn small_answers(
+fn small_responses(
     txn: &Txn,
     path: &[bool],
     revision: u64,
-    own: &[Answer],
+    own: &[OpResponse],
     votes: &[Part],
-) -> Option<Vec<Answer>> {
+) -> Option<Vec<OpResponse>> {
     let steps = tree::chosen(txn, path);
     if steps.iter().all(|step| constant(step).is_some()) {
         return None;
     }
-    let truncated = Answer {
-        answer: Some(TxnOpAnswer::Ranged(Ranged {
+    let truncated = OpResponse {
+        response: Some(TxnOpResponse::Ranged(Ranged {
             more: true,
             ..Ranged::default()
         })),
@@ -54,64 +56,69 @@ fn small_answers(
     if !is_small(own.clone()) {
         return None;
     }
-    let answers = answers_from_votes(txn, path, revision, own.cloned().collect(), votes)?;
-    is_small(answers.iter()).then_some(answers)
+    let responses = responses_from_votes(txn, path, revision, own.cloned().collect(), votes)?;
+    is_small(responses.iter()).then_some(responses)
 }
 
-fn is_small<'a>(answers: impl Iterator<Item = &'a Answer>) -> bool {
-    answers.map(Message::encoded_len).sum::<usize>() <= RESULTS_BYTES_MAX
+fn is_small<'a>(responses: impl Iterator<Item = &'a OpResponse>) -> bool {
+    responses.map(Message::encoded_len).sum::<usize>() <= RESULTS_BYTES_MAX
 }
 
 /// Merges the coordinator's results with those in the votes. Returns `None` if a vote lacks a necessary result.
-pub fn answers_from_votes(
+pub fn responses_from_votes(
     txn: &Txn,
     path: &[bool],
     revision: u64,
-    own: Vec<Answer>,
+    own: Vec<OpResponse>,
     votes: &[Part],
-) -> Option<Vec<Answer>> {
+) -> Option<Vec<OpResponse>> {
     let mut parts = Vec::with_capacity(votes.len() + 1);
     for vote in votes {
         let steps = tree::chosen(txn, path).into_iter();
-        let answers = steps.map(|step| constant(&step).or_else(|| in_vote(vote, &step, revision)));
-        match answers.collect::<Option<Vec<Answer>>>() {
-            Some(answers) => parts.push(answers),
+        let responses =
+            steps.map(|step| constant(&step).or_else(|| in_vote(vote, &step, revision)));
+        match responses.collect::<Option<Vec<OpResponse>>>() {
+            Some(responses) => parts.push(responses),
             None => return known(txn, path, &own),
         }
     }
     parts.push(own);
-    Some(merge_answers(txn, path, parts))
+    Some(merge_responses(txn, path, parts))
 }
 
-fn in_vote(vote: &Part, step: &NumberedOp<'_>, revision: u64) -> Option<Answer> {
+fn in_vote(vote: &Part, step: &NumberedOp<'_>, revision: u64) -> Option<OpResponse> {
     let at = vote
-        .answers
+        .responses
         .binary_search_by_key(&step.number, |it| it.operation);
-    renumbered(vote.answers[at.ok()?].answer.clone()?, 0, revision)
+    renumbered(vote.responses[at.ok()?].response.clone()?, 0, revision)
 }
 
 /// Converts the result of a dry run at `revision`. Returns `None` if it is large or constant, or if it may differ at the
 /// commit.
-pub(super) fn voted(step: &NumberedOp<'_>, answer: Answer, revision: u64) -> Option<VotedAnswer> {
+pub(super) fn voted(
+    step: &NumberedOp<'_>,
+    response: OpResponse,
+    revision: u64,
+) -> Option<VotedResponse> {
     let may_differ = matches!(&step.operation.operation, Some(TxnOp::Range(it)) if it.aside || it.filter.is_some());
-    if may_differ || constant(step).is_some() || answer.encoded_len() > RESULTS_BYTES_MAX {
+    if may_differ || constant(step).is_some() || response.encoded_len() > RESULTS_BYTES_MAX {
         return None;
     }
-    Some(VotedAnswer {
+    Some(VotedResponse {
         operation: step.number,
-        answer: Some(renumbered(answer, revision, 0)?),
+        response: Some(renumbered(response, revision, 0)?),
     })
 }
 
 /// Replaces the transaction's revision in a result. Returns `None` for the results that hold it in further fields.
-fn renumbered(mut answer: Answer, from: u64, to: u64) -> Option<Answer> {
-    let records: Vec<&mut Record> = match &mut answer.answer {
-        Some(TxnOpAnswer::Ranged(it)) => records_of(&mut it.items),
-        Some(TxnOpAnswer::Removed(it)) => records_of(&mut it.previous),
-        Some(TxnOpAnswer::Placed(it)) => it.previous.iter_mut().collect(),
-        Some(TxnOpAnswer::Changed(it)) => it.record.iter_mut().chain(&mut it.previous).collect(),
-        Some(TxnOpAnswer::Sequenced(_)) | None => Vec::new(),
-        Some(TxnOpAnswer::Lease(_) | TxnOpAnswer::Znodes(_)) => return None,
+fn renumbered(mut response: OpResponse, from: u64, to: u64) -> Option<OpResponse> {
+    let records: Vec<&mut Record> = match &mut response.response {
+        Some(TxnOpResponse::Ranged(it)) => records_of(&mut it.items),
+        Some(TxnOpResponse::Removed(it)) => records_of(&mut it.previous),
+        Some(TxnOpResponse::Placed(it)) => it.previous.iter_mut().collect(),
+        Some(TxnOpResponse::Changed(it)) => it.record.iter_mut().chain(&mut it.previous).collect(),
+        Some(TxnOpResponse::Sequenced(_)) | None => Vec::new(),
+        Some(TxnOpResponse::Lease(_) | TxnOpResponse::Znodes(_)) => return None,
     };
     for record in records.into_iter().filter(|it| it.mod_revision == from) {
         if record.znode.is_some() || record.directory.is_some() {
@@ -122,7 +129,7 @@ fn renumbered(mut answer: Answer, from: u64, to: u64) -> Option<Answer> {
             record.create_revision = to;
         }
     }
-    Some(answer)
+    Some(response)
 }
 
 fn records_of(items: &mut [Item]) -> Vec<&mut Record> {
@@ -133,14 +140,14 @@ fn records_of(items: &mut [Item]) -> Vec<&mut Record> {
 }
 
 /// Returns the results of a path if they follow from the request alone.
-pub fn constant_answers(txn: &Txn, path: &[bool]) -> Option<Vec<Answer>> {
+pub fn constant_responses(txn: &Txn, path: &[bool]) -> Option<Vec<OpResponse>> {
     tree::chosen(txn, path).iter().map(constant).collect()
 }
 
-fn constant(step: &NumberedOp<'_>) -> Option<Answer> {
+fn constant(step: &NumberedOp<'_>) -> Option<OpResponse> {
     let is_plain_put = matches!(&step.operation.operation, Some(TxnOp::Place(it)) if !it.previous);
-    is_plain_put.then(|| Answer {
-        answer: Some(TxnOpAnswer::Placed(Placed::default())),
+    is_plain_put.then(|| OpResponse {
+        response: Some(TxnOpResponse::Placed(Placed::default())),
     })
 }
 

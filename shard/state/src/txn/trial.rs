@@ -6,7 +6,7 @@
 //! key that any of those paths may write.
 
 use bytes::Bytes;
-use caucus_api::shard::{Answer, Operation, Part, Problem, Txn, VotedAnswer};
+use caucus_api::shard::{OpResponse, Operation, Part, Problem, Txn, VotedResponse};
 use caucus_api::txn::reads_only;
 use caucus_api::{ProblemKind, TxnOp};
 use caucus_engine::Error;
@@ -18,21 +18,21 @@ use super::results::{self, VOTE_BYTES_MAX};
 use super::tree::{self, NumberedOp};
 use super::view::{ExecError, View};
 
-/// Returns the problems of a tree's operations on all paths. `with_answers` adds their small results.
+/// Returns the problems of a tree's operations on all paths. `with_responses` adds their small results.
 pub(crate) fn try_all_paths(
     txn: &Txn,
     view: &mut View<'_>,
-    with_answers: bool,
+    with_responses: bool,
 ) -> Result<Part, Error> {
     let mut trial = Trial {
-        room: if with_answers { VOTE_BYTES_MAX } else { 0 },
+        room: if with_responses { VOTE_BYTES_MAX } else { 0 },
         ..Trial::default()
     };
     trial.all(txn, view, &mut ReadWriteSet::default())?;
     Ok(Part {
         compared: Vec::new(),
         problems: trial.problems,
-        answers: trial.answers,
+        responses: trial.responses,
     })
 }
 
@@ -41,8 +41,8 @@ struct Trial {
     /// The number of the next operation.
     number: u32,
     problems: Vec<Problem>,
-    answers: Vec<VotedAnswer>,
-    /// The bytes that remain for `answers`.
+    responses: Vec<VotedResponse>,
+    /// The bytes that remain for `responses`.
     room: usize,
     /// Whether the next operation follows a conditional write that the view lacks.
     is_view_partial: bool,
@@ -104,7 +104,9 @@ impl Trial {
                 Some(_) | None => execute(&NumberedOp { number, operation }, view),
             };
             match tried.map_err(|failure| failure.of(number)) {
-                Ok(answer) => self.keep(&NumberedOp { number, operation }, answer, view.revision),
+                Ok(response) => {
+                    self.keep(&NumberedOp { number, operation }, response, view.revision)
+                }
                 Err(ExecError::Engine(error)) => return Err(error),
                 Err(ExecError::Problem(problem)) => self.problems.push(problem),
             }
@@ -113,13 +115,13 @@ impl Trial {
     }
 
     /// Adds a result to the vote, if it is certain and fits.
-    fn keep(&mut self, step: &NumberedOp<'_>, answer: Answer, revision: u64) {
+    fn keep(&mut self, step: &NumberedOp<'_>, response: OpResponse, revision: u64) {
         if !self.is_view_partial
-            && let Some(voted) = results::voted(step, answer, revision)
+            && let Some(voted) = results::voted(step, response, revision)
             && let Some(room) = self.room.checked_sub(voted.encoded_len())
         {
             self.room = room;
-            self.answers.push(voted);
+            self.responses.push(voted);
         }
     }
 

@@ -110,14 +110,14 @@ mod tests {
 
     #[test]
     fn responses_must_report_log_positions() {
-        let answers = |pieces| {
+        let responses = |pieces| {
             let header = r#"{"least":{"placed":1}}"#;
             let made = HistoryBuilder::new().record_event(Type::Info, "harness", "header", header);
             check(&made.concurrent(pieces).history()).len()
         };
         let write = || ok(1, r#"[["w","a",1]]"#);
-        assert_eq!(answers(vec![write().at([1, 1, 1, 1])]), 0);
-        assert_eq!(answers(vec![write()]), 1);
+        assert_eq!(responses(vec![write().at([1, 1, 1, 1])]), 0);
+        assert_eq!(responses(vec![write()]), 1);
     }
 
     #[test]

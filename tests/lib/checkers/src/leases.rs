@@ -92,13 +92,13 @@ mod tests {
     /// Returns the violations for a list of calls: start and end time in seconds, operation and response.
     fn found(calls: &[(u64, u64, &str, &str)]) -> Vec<String> {
         let mut made = HistoryBuilder::new();
-        for (at, (_, _, did, answer)) in calls.iter().enumerate() {
+        for (at, (_, _, did, response)) in calls.iter().enumerate() {
             let by = format!("client {at}");
             let request = format!(r#"{{"lease":"7","do":"{did}"}}"#);
-            let answer = format!(r#"{{"lease":"7","do":"{did}",{answer}}}"#);
+            let response = format!(r#"{{"lease":"7","do":"{did}",{response}}}"#);
             made = made
                 .record_event(Type::Invoke, &by, "lease", &request)
-                .record_event(Type::Ok, &by, "lease", &answer);
+                .record_event(Type::Ok, &by, "lease", &response);
         }
         let mut history = made.history();
         for (at, (begun, ended, ..)) in calls.iter().enumerate() {

@@ -101,7 +101,7 @@ pub struct CheckReport {
     /// The anomalies found. Empty if the history is valid.
     pub violations: Vec<Violation>,
     /// The number of responses verified against the revision order.
-    pub answers: usize,
+    pub responses: usize,
     /// The number of indeterminate writes that were observed to take effect.
     pub placed: usize,
 }
@@ -130,7 +130,7 @@ pub fn check(history: &History) -> CheckReport {
     found.extend(coverage::check(history));
     CheckReport {
         violations: found,
-        answers: replayed.checked,
+        responses: replayed.checked,
         placed: replayed.placed,
     }
 }

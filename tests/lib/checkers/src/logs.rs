@@ -53,7 +53,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     }
     for log in logs.values_mut() {
         // A read at an entry is ordered after the writes in that entry.
-        log.sort_by_key(|answer| (answer.at.index, !answer.is_entry(), answer.revision()));
+        log.sort_by_key(|response| (response.at.index, !response.is_entry(), response.revision()));
         one(log, &mut found);
     }
     found
@@ -78,19 +78,19 @@ fn one(log: &[PositionedResponse<'_>], found: &mut Vec<Violation>) {
             found.push(Violation::new(NAME, after.operation.index, why));
         }
     }
-    for answer in log {
+    for response in log {
         if let Some(before) = newest {
-            let (low, high) = (answer.revision(), before.revision());
-            if low < high || (answer.is_entry() && low == high) {
+            let (low, high) = (response.revision(), before.revision());
+            if low < high || (response.is_entry() && low == high) {
                 let why = format!(
                     "revision {low} at entry {} of group {} follows revision {high} at entry {} in line {}",
-                    answer.at.index, answer.at.group, before.at.index, before.operation.index
+                    response.at.index, response.at.group, before.at.index, before.operation.index
                 );
-                found.push(Violation::new(NAME, answer.operation.index, why));
+                found.push(Violation::new(NAME, response.operation.index, why));
             }
         }
-        if answer.is_entry() {
-            newest = Some(answer);
+        if response.is_entry() {
+            newest = Some(response);
         }
     }
 }

@@ -32,7 +32,7 @@ fn one(file: &str) -> u8 {
     println!(
         "{file}: {} lines, {} responses checked, {} indeterminate writes took effect, {} violations",
         history.lines.len(),
-        checked.answers,
+        checked.responses,
         checked.placed,
         checked.violations.len()
     );

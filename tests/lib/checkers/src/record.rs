@@ -169,7 +169,7 @@ impl<A> TxnCompletion<A> {
     /// Converts the response, leaving errors unchanged.
     pub fn map<B>(self, read: impl FnOnce(A) -> B) -> TxnCompletion<B> {
         match self {
-            TxnCompletion::Answer(answer) => TxnCompletion::Answer(read(answer)),
+            TxnCompletion::Answer(response) => TxnCompletion::Answer(read(response)),
             TxnCompletion::NotApplied(why) => TxnCompletion::NotApplied(why),
             TxnCompletion::Unknown(why) => TxnCompletion::Unknown(why),
         }
@@ -238,15 +238,15 @@ impl ClientLog {
     /// Records a completion, and returns its line if the transaction succeeded.
     pub fn end(&mut self, recorder: &Recorder, begin: Line, ended: TxnCompletion) -> Option<Line> {
         let (kind, why) = match ended {
-            TxnCompletion::Answer(answer) => {
-                self.learn(&begin, &answer);
+            TxnCompletion::Answer(response) => {
+                self.learn(&begin, &response);
                 let end = Line {
                     kind: Type::Ok,
-                    rev: answer.revision,
-                    at: answer.at,
-                    held: answer.held,
-                    value: Value::from(answer.steps),
-                    mods: answer.mods,
+                    rev: response.revision,
+                    at: response.at,
+                    held: response.held,
+                    value: Value::from(response.steps),
+                    mods: response.mods,
                     ..begin
                 };
                 recorder.write(end.clone());
@@ -266,15 +266,15 @@ impl ClientLog {
         None
     }
 
-    fn learn(&mut self, begin: &Line, answer: &RecordedResponse) {
-        if answer.held == Some(false) {
+    fn learn(&mut self, begin: &Line, response: &RecordedResponse) {
+        if response.held == Some(false) {
             // Another client changed the key, so the next operation must read it again.
             if let Some((key, _)) = begin.compares.first() {
                 self.seen.remove(key);
             }
             return;
         }
-        for step in &answer.steps {
+        for step in &response.steps {
             if let (Some("r" | "w"), Some(key)) = (step[0].as_str(), step[1].as_str()) {
                 self.seen.insert(key.to_owned(), step[2].clone());
             }

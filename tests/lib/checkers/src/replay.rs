@@ -201,7 +201,7 @@ impl Replay<'_> {
             if !reads {
                 before = Some(revision);
             }
-            self.answer(&mut state, operation, revision, reads);
+            self.respond(&mut state, operation, revision, reads);
         }
         self.found.order.lists = state.lists.into_iter().collect();
         self.maybe_appended();
@@ -247,7 +247,7 @@ impl Replay<'_> {
     }
 
     /// Verifies a response against the state, and applies the operation's writes.
-    fn answer(&mut self, state: &mut State, operation: &Operation, revision: u64, reads: bool) {
+    fn respond(&mut self, state: &mut State, operation: &Operation, revision: u64, reads: bool) {
         let known = operation.outcome == Outcome::Ok;
         self.found.checked += usize::from(known);
         let as_of = revision.saturating_sub(u64::from(!reads));

@@ -10,7 +10,7 @@ use caucus_sdk::services::{
     Instance, InstanceFilter, InstanceWatch, ServiceRegister, ServiceRegistration,
 };
 use caucus_sdk::{
-    Ask, Client, Endpoints, Error, Leadership, Lease, Lock, LockRequest, TopicStream, Watch,
+    ApiRequest, Client, Endpoints, Error, Leadership, Lease, Lock, LockRequest, TopicStream, Watch,
     encoded,
 };
 use futures::FutureExt as _;
@@ -85,7 +85,8 @@ async fn call_client(
         }
         "increment" => {
             let path = format!("/v1/kv/{}/increment", encoded(name));
-            let request = Ask::new("POST".parse().expect("a method"), path).body(r#"{"by": 1}"#);
+            let request =
+                ApiRequest::new("POST".parse().expect("a method"), path).body(r#"{"by": 1}"#);
             parse(client.once_for_text(request).await?.get().as_bytes())["value"].clone()
         }
         "watch" => {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
-use caucus_access::{AuthCache, BackupSelection, Frontend};
+use caucus_access::{Accessor, AuthCache, BackupSelection};
 use caucus_api::backup::{self, Entry, Kind};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::shard::Record;
@@ -37,8 +37,8 @@ pub(crate) async fn save(scene: Arc<Scene>, router: Router, mut random: fastrand
         .lock()
         .expect("the mutex is not poisoned")
         .take();
-    let frontend = Frontend::new(router.clone(), AuthCache::without_users(), None);
-    let Some(saved) = add(&scene, &frontend, before).await else {
+    let accessor = Accessor::new(router.clone(), AuthCache::without_users(), None);
+    let Some(saved) = add(&scene, &accessor, before).await else {
         return;
     };
     let revision = random.u64(saved.first..=saved.last);
@@ -57,18 +57,18 @@ pub(crate) async fn save(scene: Arc<Scene>, router: Router, mut random: fastrand
 }
 
 /// Extends the backup. Returns `None` if the cluster failed to provide the data.
-async fn add(scene: &Scene, frontend: &Frontend, before: Option<Saved>) -> Option<Saved> {
+async fn add(scene: &Scene, accessor: &Accessor, before: Option<Saved>) -> Option<Saved> {
     let mut saved = before.unwrap_or_default();
     let wanted = BackupSelection {
         after: (saved.last > 0).then_some(Revision(saved.last)),
         ..BackupSelection::default()
     };
-    let (revision, mut contents) = match frontend.contents(wanted.clone(), deadline()).await {
+    let (revision, mut contents) = match accessor.contents(wanted.clone(), deadline()).await {
         Ok(contents) => contents,
         // The history was compacted, so start a new full backup.
         Err(_) if wanted.after.is_some() => {
             saved = Saved::default();
-            let contents = frontend
+            let contents = accessor
                 .contents(BackupSelection::default(), deadline())
                 .await;
             contents.ok()?

@@ -7,7 +7,7 @@ use caucus_api::shard::change::By;
 use caucus_api::shard::compare::Target;
 use caucus_api::shard::{Item, RangeRead, Record, Span, Txn};
 use caucus_api::txn::TxnBuilder;
-use caucus_api::{TxnOp, TxnOpAnswer};
+use caucus_api::{TxnOp, TxnOpResponse};
 use caucus_history::record::{ClientLog, RecordedResponse, TxnCompletion, elements};
 use caucus_planted::NameProfile;
 use caucus_router::{IdempotencyKey, Outcome, Router, Transacted};
@@ -245,7 +245,7 @@ impl Client {
             .log
             .begin(recorder, compares, steps.clone(), name.clone());
         let ended = self.send_txn(&txn, name.as_deref()).await;
-        let ended = ended.map(|answer| answered(steps, &answer));
+        let ended = ended.map(|response| answered(steps, &response));
         self.log.end(&self.scene.recorder, begin, ended)?.rev
     }
 
@@ -261,8 +261,8 @@ impl Client {
             let named = name.map(|name| idempotency_key(txn, name));
             let sent = self.router.txn(txn.clone(), named, deadline()).await;
             match sent.or_else(Transacted::revision_only) {
-                Ok(answer) => match &answer.done.problem {
-                    None => return TxnCompletion::Answer(answer),
+                Ok(response) => match &response.done.problem {
+                    None => return TxnCompletion::Answer(response),
                     Some(problem) => return TxnCompletion::NotApplied(format!("{problem:?}")),
                 },
                 Err(error) if error.outcome == Outcome::NotApplied => {
@@ -286,11 +286,11 @@ impl Client {
 }
 
 /// Converts a transaction's response to the history format.
-fn answered(mut steps: Vec<Value>, answer: &Transacted) -> RecordedResponse {
-    let held = answer.done.path.first() == Some(&true);
-    if answer.done.forgotten {
+fn answered(mut steps: Vec<Value>, response: &Transacted) -> RecordedResponse {
+    let held = response.done.path.first() == Some(&true);
+    if response.done.forgotten {
         assert!(
-            !answer.done.path.is_empty(),
+            !response.done.path.is_empty(),
             "the branch of a committed transaction must be known"
         );
         let may_be_large = held && steps.iter().any(|it| it[0] == "r" || it[0] == "append");
@@ -303,11 +303,11 @@ fn answered(mut steps: Vec<Value>, answer: &Transacted) -> RecordedResponse {
     }
     let mut mods = Vec::new();
     if held {
-        for (step, answer) in steps.iter_mut().zip(&answer.done.answers) {
+        for (step, response) in steps.iter_mut().zip(&response.done.responses) {
             let mut changed = 0;
             if step[0] == "r" {
                 let key = step[1].as_str().expect("a key").to_owned();
-                let record = record_of(&key, answer.answer.as_ref());
+                let record = record_of(&key, response.response.as_ref());
                 changed = record.map_or(0, |record| record.mod_revision);
                 step[2] = read_value(&key, record);
             }
@@ -318,8 +318,8 @@ fn answered(mut steps: Vec<Value>, answer: &Transacted) -> RecordedResponse {
         mods.resize(steps.len(), 0);
     }
     RecordedResponse {
-        revision: Some(answer.done.revision),
-        at: place(answer.position),
+        revision: Some(response.done.revision),
+        at: place(response.position),
         held: Some(held),
         steps,
         mods,
@@ -371,8 +371,8 @@ fn read_as_ranges(txn: &mut Txn, value: u64) {
 }
 
 /// Returns a key's record from a read that starts at that key.
-fn record_of<'a>(key: &str, answer: Option<&'a TxnOpAnswer>) -> Option<&'a Record> {
-    let Some(TxnOpAnswer::Ranged(ranged)) = answer else {
+fn record_of<'a>(key: &str, response: Option<&'a TxnOpResponse>) -> Option<&'a Record> {
+    let Some(TxnOpResponse::Ranged(ranged)) = response else {
         return None;
     };
     let item = ranged.items.first().filter(|it| it.key == key.as_bytes())?;

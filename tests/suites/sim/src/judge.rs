@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_api::TxnOpAnswer;
+use caucus_api::TxnOpResponse;
 use caucus_api::shard::RangeRead;
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_engine::keys::{self, state_kind};
@@ -162,11 +162,12 @@ async fn close(scene: Arc<Scene>, router: Router) {
     let read = read.build();
     let done = loop {
         match router.txn(read.clone(), None, deadline()).await {
-            Ok(answer) => break answer.done,
+            Ok(response) => break response.done,
             Err(_) => sleep(Duration::from_millis(200)).await,
         }
     };
-    let Some(TxnOpAnswer::Ranged(ranged)) = done.answers.first().and_then(|a| a.answer.as_ref())
+    let Some(TxnOpResponse::Ranged(ranged)) =
+        done.responses.first().and_then(|a| a.response.as_ref())
     else {
         panic!("unexpected response to a read: {done:?}");
     };

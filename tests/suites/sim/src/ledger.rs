@@ -66,12 +66,12 @@ pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64) {
             });
             (index, txn)
         };
-        let answer = router.txn(txn, None, deadline()).await;
-        let answer = answer.or_else(Transacted::revision_only).ok();
-        if let Some(answer) = answer.filter(|answer| answer.done.problem.is_none()) {
+        let response = router.txn(txn, None, deadline()).await;
+        let response = response.or_else(Transacted::revision_only).ok();
+        if let Some(response) = response.filter(|response| response.done.problem.is_none()) {
             let mut ledger = scene.ledger.lock();
-            ledger.highest = ledger.highest.max(answer.done.revision);
-            ledger.writes[index].acknowledged = Some(answer.done.revision);
+            ledger.highest = ledger.highest.max(response.done.revision);
+            ledger.writes[index].acknowledged = Some(response.done.revision);
         }
         sleep(Duration::from_millis(random.u64(0..PAUSE_MAX))).await;
     }

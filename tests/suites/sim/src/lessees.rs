@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_api::TxnOpAnswer;
+use caucus_api::TxnOpResponse;
 use caucus_api::shard::{Put, TxnDone};
 use caucus_api::txn::TxnBuilder;
 use caucus_history::history::Type;
@@ -191,17 +191,17 @@ impl Lessee {
         let (by, mut what) = self.begin(json!({"do": "look", "keys": self.keys}));
         let read = |txn: TxnBuilder, key: &String| txn.read(&key.clone().into());
         let txn = self.keys.iter().fold(TxnBuilder::new(), read).build();
-        let Ok(answer) = self.router.txn(txn, None, deadline()).await else {
+        let Ok(response) = self.router.txn(txn, None, deadline()).await else {
             self.scene
                 .recorder
                 .record_event(Type::Info, &by, "lessee", what);
             return None;
         };
-        let seen: Vec<Value> = answer
+        let seen: Vec<Value> = response
             .done
-            .answers
+            .responses
             .iter()
-            .map(|a| value(&a.answer))
+            .map(|a| value(&a.response))
             .collect();
         let is_there = seen.iter().any(|value| !value.is_null());
         what["seen"] = seen.into();
@@ -220,8 +220,8 @@ fn refused(done: &TxnDone) -> Result<(), LeaseError> {
     }
 }
 
-fn value(answer: &Option<TxnOpAnswer>) -> Value {
-    let Some(TxnOpAnswer::Ranged(ranged)) = answer else {
+fn value(response: &Option<TxnOpResponse>) -> Value {
+    let Some(TxnOpResponse::Ranged(ranged)) = response else {
         return Value::Null;
     };
     let record = ranged.items.first().and_then(|item| item.record.as_ref());

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{AuthCache, Frontend};
+use caucus_access::{Accessor, AuthCache};
 use caucus_api::txn::TxnBuilder;
 use caucus_history::history::Type;
 use caucus_recipes::locks::{self, AcquireOptions, Error, LockKind};
@@ -20,11 +20,11 @@ const LOCK: &str = "proof";
 const TTL: u64 = 3;
 
 pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64) {
-    let frontend = Frontend::new(router.clone(), AuthCache::without_users(), None);
+    let accessor = Accessor::new(router.clone(), AuthCache::without_users(), None);
     let seed = scene.plan.seed.rotate_left(17) ^ number;
     let mut random = fastrand::Rng::with_seed(seed);
     while !scene.recorder.is_over() {
-        turn(&scene, (&router, &frontend), number, &mut random).await;
+        turn(&scene, (&router, &accessor), number, &mut random).await;
         let pause = random.u64(0..2 * scene.plan.think_max);
         sleep(Duration::from_millis(pause)).await;
     }
@@ -32,7 +32,7 @@ pub(crate) async fn play(scene: Arc<Scene>, router: Router, number: u64) {
 
 async fn turn(
     scene: &Scene,
-    (router, frontend): (&Router, &Frontend),
+    (router, accessor): (&Router, &Accessor),
     number: u64,
     random: &mut fastrand::Rng,
 ) {
@@ -50,7 +50,7 @@ async fn turn(
         owner: by.clone(),
         lease: None,
     };
-    let Some(held) = attempt(scene, frontend, &options).await else {
+    let Some(held) = attempt(scene, accessor, &options).await else {
         scene
             .recorder
             .record_event(Type::Info, &by, "lock", lock(&Value::Null));
@@ -74,7 +74,7 @@ async fn turn(
         .recorder
         .record_event(kind, &by, "guarded", lock(&token));
     // A failed release is harmless, because the lease expires.
-    let released = locks::release(frontend, LOCK, &held.key, held.token, None, deadline());
+    let released = locks::release(accessor, LOCK, &held.key, held.token, None, deadline());
     if released.await.is_ok() {
         let recorder = &scene.recorder;
         recorder.record_event(Type::Ok, &by, "release", Value::Null);
@@ -84,13 +84,13 @@ async fn turn(
 /// Tries to acquire the lock, and records the attempt for the checker of refusals.
 async fn attempt(
     scene: &Scene,
-    frontend: &Frontend,
+    accessor: &Accessor,
     options: &AcquireOptions,
 ) -> Option<locks::HeldEntry> {
     let record = |kind, f, value| scene.recorder.record_event(kind, &options.owner, f, value);
     let queue = json!({"queue": LOCK, "permits": 1});
     record(Type::Invoke, "attempt", queue.clone());
-    let acquired = locks::acquire(frontend, LOCK, options, None, deadline()).await;
+    let acquired = locks::acquire(accessor, LOCK, options, None, deadline()).await;
     let kind = match acquired {
         Ok(_) => Type::Ok,
         Err(Error::NotAcquired { .. }) => Type::Fail,
@@ -99,7 +99,7 @@ async fn attempt(
     record(kind, "attempt", queue);
     if kind == Type::Fail {
         record(Type::Invoke, "queue", json!({}));
-        match locks::show(frontend, LOCK, deadline()).await {
+        match locks::show(accessor, LOCK, deadline()).await {
             Ok((attempts, _)) => {
                 let names = |holds| {
                     let these = attempts.iter().filter(|attempt| attempt.holds == holds);

@@ -177,12 +177,12 @@ pub(crate) async fn write(scene: &Scene, router: &Router, key: &str, removes: bo
 /// older than the previous such listing.
 async fn list(scene: &Scene, router: &Router, seen: Option<&mut u64>) {
     let by = format!("lister-{}", scene.recorder.process());
-    let near = seen.is_some();
-    let begin = json!({"prefix": PREFIX, "near": near});
+    let prefers_local = seen.is_some();
+    let begin = json!({"prefix": PREFIX, "prefers_local": near});
     scene
         .recorder
         .record_event(Type::Invoke, &by, "list", begin.clone());
-    let Ok((items, revision)) = listed(scene, router, near).await else {
+    let Ok((items, revision)) = listed(scene, router, prefers_local).await else {
         scene.recorder.record_event(Type::Info, &by, "list", begin);
         return;
     };
@@ -193,7 +193,7 @@ async fn list(scene: &Scene, router: &Router, seen: Option<&mut u64>) {
         );
         *seen = revision;
     }
-    let value = json!({"prefix": PREFIX, "near": near, "items": items});
+    let value = json!({"prefix": PREFIX, "prefers_local": near, "items": items});
     scene.recorder.write(Line {
         rev: Some(revision),
         ..line(Type::Ok, Process::Other(by), "list", value)
@@ -232,10 +232,14 @@ pub(crate) async fn list_directory(scene: &Scene, router: &Router, prefix: &str)
     recorder.record_event_at(Type::Ok, &by, "list", value, Some(page.revision.0));
 }
 
-async fn listed(scene: &Scene, router: &Router, near: bool) -> Result<(Vec<Value>, u64), Error> {
+async fn listed(
+    scene: &Scene,
+    router: &Router,
+    prefers_local: bool,
+) -> Result<(Vec<Value>, u64), Error> {
     let deadline = deadline();
     let span = below(&PREFIX.into());
-    let (revision, near) = match near {
+    let (revision, prefers_local) = match near {
         true => {
             router
                 .near_revision(std::slice::from_ref(&span), deadline)
@@ -248,7 +252,7 @@ async fn listed(scene: &Scene, router: &Router, near: bool) -> Result<(Vec<Value
         end: span.end,
         limit: LIMIT,
         revision: Some(revision),
-        near,
+        prefers_local,
         ..Listing::default()
     };
     let page = router.list(&listing, Revision(0), deadline).await;

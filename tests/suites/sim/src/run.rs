@@ -192,8 +192,8 @@ fn simulate(order: &RunOptions) -> SeedReport {
     for host in &mut world.hosts {
         host.boot();
     }
-    let answers = |world: &SimWorld| world.scene.recorder.count("txn", Type::Ok);
-    if !world.wait(START_LIMIT, |world| answers(world) > 0) {
+    let responses = |world: &SimWorld| world.scene.recorder.count("txn", Type::Ok);
+    if !world.wait(START_LIMIT, |world| responses(world) > 0) {
         world.fail("the cluster did not start serving");
     }
     let mut nemesis = Nemesis::new(order.seed);
@@ -298,7 +298,7 @@ fn verdict(mut world: SimWorld, order: &RunOptions) -> SeedReport {
     let details = json!({
         "lines": history.lines.len(),
         "answers": history.operations().iter().filter(|o| o.outcome == caucus_history::Outcome::Ok).count(),
-        "checked": checked.answers,
+        "checked": checked.responses,
         "placed": checked.placed,
         "longest_outage_ms": world.longest_outage,
         "history": kept,

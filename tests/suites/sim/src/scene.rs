@@ -135,7 +135,9 @@ pub(crate) fn place(position: Option<shard::Position>) -> Option<Position> {
 pub(crate) async fn apply(router: &Router, txn: TxnBuilder) -> (Type, u64) {
     let sent = router.txn(txn.build(), None, deadline()).await;
     match sent.or_else(Transacted::branches_only) {
-        Ok(answer) if answer.done.path.first() == Some(&true) => (Type::Ok, answer.done.revision),
+        Ok(response) if response.done.path.first() == Some(&true) => {
+            (Type::Ok, response.done.revision)
+        }
         Ok(_) => (Type::Fail, 0),
         Err(error) if error.outcome == Outcome::NotApplied => (Type::Fail, 0),
         Err(_) => (Type::Info, 0),

@@ -30,9 +30,9 @@ impl Etcdctl {
     }
 
     #[track_caller]
-    fn assert_stdout(&self, user: &str, args: &str, answer: &str) {
+    fn assert_stdout(&self, user: &str, args: &str, response: &str) {
         let output = self.run(user, args).succeeds();
-        assert!(output.contains(answer), "{args}: {output}");
+        assert!(output.contains(response), "{args}: {output}");
     }
 
     #[track_caller]

@@ -35,15 +35,24 @@ impl AuthNode {
 
     #[track_caller]
     fn allowed(&self, user: &str, request: &str, body: &Value) -> Value {
-        let answer = self.send(user, request, body);
-        assert!(answer.status < 300, "{user} {request}: {}", answer.text());
-        serde_json::from_str(&answer.text()).unwrap_or_default()
+        let response = self.send(user, request, body);
+        assert!(
+            response.status < 300,
+            "{user} {request}: {}",
+            response.text()
+        );
+        serde_json::from_str(&response.text()).unwrap_or_default()
     }
 
     #[track_caller]
     fn denied(&self, user: &str, request: &str, body: &Value) {
-        let answer = self.send(user, request, body);
-        assert_eq!(answer.status, 403, "{user} {request}: {}", answer.text());
+        let response = self.send(user, request, body);
+        assert_eq!(
+            response.status,
+            403,
+            "{user} {request}: {}",
+            response.text()
+        );
     }
 
     /// Asserts that a user can neither see, renew, revoke nor attach a key to a lease.
@@ -252,11 +261,11 @@ fn health_checks_stay_inside_the_allowed_networks(node: &AuthNode) {
 fn account_inputs_mean_what_they_say(node: &AuthNode) {
     for (call, name) in [("changepw", "ann"), ("add", "new")] {
         let body = json!({ "name": name, "hashedPassword": "JDJhJDEw" });
-        let answer = node.send(ROOT, &format!("POST /v3/auth/user/{call}"), &body);
+        let response = node.send(ROOT, &format!("POST /v3/auth/user/{call}"), &body);
         assert!(
-            answer.text().contains("hashedPassword is not supported"),
+            response.text().contains("hashedPassword is not supported"),
             "{}",
-            answer.text()
+            response.text()
         );
     }
     assert_eq!(

@@ -123,8 +123,8 @@ fn prefix_quota_is_enforced() {
     let mut keys = 0;
     wait_for("the quota to reject a write", LIMIT, || {
         keys += 1;
-        let answer = put(&keys.to_string(), 10);
-        (answer.status == 429).then(|| answer.assert_problem(429, "limit_reached"))
+        let response = put(&keys.to_string(), 10);
+        (response.status == 429).then(|| response.assert_problem(429, "limit_reached"))
     });
     put("a", 9).done();
     put("a", 2000).assert_problem(429, "limit_reached");

@@ -45,8 +45,8 @@ pub(crate) fn request_as(
         headers.push(("content-type", "application/json"));
         text = body.to_string();
     }
-    let answer = node.request(method, target, &headers, text.as_bytes());
-    answer.expect("the node responds")
+    let response = node.request(method, target, &headers, text.as_bytes());
+    response.expect("the node responds")
 }
 
 #[test]
@@ -188,8 +188,8 @@ fn revoked_token_identifies_no_user() {
         let issued = request_as(node, "", ("POST", "/v1/auth/token"), &credentials).json();
         let bearer = format!("Bearer {}", issued["token"].as_str().expect("a token"));
         let mut identity = || {
-            let answer = node.request("GET", "/v1/auth", &[("authorization", &bearer)], b"");
-            let state = answer.expect("the node responds").json();
+            let response = node.request("GET", "/v1/auth", &[("authorization", &bearer)], b"");
+            let state = response.expect("the node responds").json();
             json!([state["user"], state["duty"]])
         };
         assert_eq!(identity(), json!(["ann", "admin"]));

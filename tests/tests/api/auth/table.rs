@@ -100,11 +100,11 @@ fn every_http_operation_enforces_its_documented_permission() {
                 example => example.clone(),
             });
             let status = |node: &mut _, user| {
-                let answer = request_as(node, user, (&method.to_uppercase(), &target), &body);
+                let response = request_as(node, user, (&method.to_uppercase(), &target), &body);
                 // A batch reports a result for each operation.
-                match path == "/v1/batch" && answer.text().contains("permission_denied") {
+                match path == "/v1/batch" && response.text().contains("permission_denied") {
                     true => 403,
-                    false => answer.status,
+                    false => response.status,
                 }
             };
             let (stranger, bare) = (status(node, ""), status(node, "bare:pw"));
@@ -177,8 +177,8 @@ fn every_etcd_call_enforces_its_documented_permission() {
         let read = json!([{ "requestRange": { "key": "YQ==" } }]);
         let body = json!({ "key": "YQ==", "name": "YQ==", "success": read, "failure": read });
         let mut response_for = |user| {
-            let answer = request_as(node, user, ("POST", target), &body);
-            (answer.status, answer.text())
+            let response = request_as(node, user, ("POST", target), &body);
+            (response.status, response.text())
         };
         let (stranger, bare) = (response_for(""), response_for("bare:pw"));
         match &needs[..] {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use caucus_sdk::{Ask, Client, Endpoints};
+use caucus_sdk::{ApiRequest, Client, Endpoints};
 use caucus_tests::process::{self, ChildProcess};
 use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options, kv};
@@ -55,7 +55,7 @@ fn locks_watches_and_writes_survive_a_frozen_node() {
         // Wait for new leaders, so that the commands below fail only for lack of failover.
         wait_until("a write", LIMIT, || {
             let put = kv::put_once(&mut cluster.client(2), "/frozen/b", &json!("during"), &[]);
-            put.is_ok_and(|answer| answer.status < 300)
+            put.is_ok_and(|response| response.status < 300)
         });
         let mut increment = start("increment", "kv increment /frozen/count");
         assert_eq!(increment.wait(LIMIT), Some(0), "{}", increment.stderr());
@@ -161,7 +161,7 @@ async fn mocks(timeout: Duration) -> (Client, Arc<Mock>, Arc<Mock>) {
 fn sent_write_is_retried_only_with_an_idempotency_key() {
     let without_key = async {
         let (client, frozen, healthy) = mocks(Duration::from_secs(5)).await;
-        let write = Ask::new("POST".parse().expect("a method"), "/v1/leases".to_owned());
+        let write = ApiRequest::new("POST".parse().expect("a method"), "/v1/leases".to_owned());
         let sent = client.endpoints().send(&write).await;
         sent.expect_err("the outcome is unknown");
         assert_eq!((frozen.writes(), healthy.writes()), (vec![None], vec![]));

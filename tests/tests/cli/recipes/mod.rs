@@ -434,11 +434,11 @@ fn sdk_fails_over_while_nodes_are_killed() {
         guards_detect_loss(&cluster, &client).await;
     });
     let gone = wait_for("the election to have no leader", LIMIT, || {
-        let answer = cluster
+        let response = cluster
             .client(1)
             .request("GET", "/v1/elections/boss/leader", &[], b"")
             .ok()?;
-        (answer.status == 404).then_some(answer)
+        (response.status == 404).then_some(response)
     });
     assert_eq!(gone.problem_code(), "no_leader");
 }

@@ -196,7 +196,7 @@ fn alarms_reject_znode_writes(cluster: &DevCluster) {
     let error_of = async |request| {
         let client = caucus_zookeeper_wire::client::Client::open(&address, 30_000).await;
         let reply = client.expect("a session").call(request).await;
-        reply.expect("the server responds").answer.err()
+        reply.expect("the server responds").response.err()
     };
     run(async {
         let operator = node(cluster, 1);

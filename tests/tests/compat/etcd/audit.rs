@@ -28,7 +28,7 @@ fn create_znode(cluster: &DevCluster, path: &str) -> bool {
     run(async {
         let client = Client::open(&address, 30_000).await;
         let reply = client.expect("a session").call(request).await;
-        reply.is_ok_and(|reply| reply.answer.is_ok())
+        reply.is_ok_and(|reply| reply.response.is_ok())
     })
 }
 

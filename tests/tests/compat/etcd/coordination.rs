@@ -155,7 +155,7 @@ fn lock_service_grants_queues_and_releases() {
     assert_eq!(first.key, format!("/locks/service/a/{one:x}"));
     let again = lock(2, one).expect("failed to reacquire the lock with the same lease");
     assert_eq!(again.into_inner().key, first.key);
-    let (sender, answers) = mpsc::channel();
+    let (sender, responses) = mpsc::channel();
     let (address, request) = (cluster.address(2), make_request(two));
     let waits = std::thread::spawn(move || {
         _ = sender.send(run(async move { lock_at(&address, request).await }));
@@ -167,7 +167,7 @@ fn lock_service_grants_queues_and_releases() {
         let found = client.request("POST", "/v3/kv/range", &[], waiting.to_string().as_bytes());
         found.expect("the node responds").json()["count"] == json!("2")
     });
-    assert!(answers.try_recv().is_err());
+    assert!(responses.try_recv().is_err());
     let unlock = |key| {
         run(async {
             let mut client = LockClient::new(node(&cluster, 3));
@@ -175,7 +175,7 @@ fn lock_service_grants_queues_and_releases() {
         })
     };
     unlock(first.key).expect("released");
-    let second = answers.recv_timeout(LIMIT).expect("the waiter returns");
+    let second = responses.recv_timeout(LIMIT).expect("the waiter returns");
     let second = second.expect("failed to acquire the lock").into_inner();
     assert_eq!(second.key, format!("/locks/service/a/{two:x}"));
     waits.join().expect("the waiter panicked");
@@ -186,7 +186,7 @@ fn lock_service_grants_queues_and_releases() {
     // A waiter whose lease ends receives an error and is never granted the lock (etcd issue 11456).
     lock(1, one).expect("failed to acquire the lock");
     let brief = lease(&cluster, 600);
-    let (sender, answers) = mpsc::channel();
+    let (sender, responses) = mpsc::channel();
     let (address, request) = (cluster.address(2), make_request(brief));
     let waits = std::thread::spawn(move || {
         _ = sender.send(run(async move { lock_at(&address, request).await }));
@@ -198,7 +198,7 @@ fn lock_service_grants_queues_and_releases() {
     let body = json!({ "ID": brief.to_string() }).to_string();
     let revoked = client.request("POST", "/v3/lease/revoke", &[], body.as_bytes());
     assert_eq!(revoked.expect("the node responds").status, 200);
-    let refused = answers
+    let refused = responses
         .recv_timeout(LIMIT)
         .expect("the waiter returns")
         .expect_err("expired");
@@ -277,20 +277,20 @@ fn keepalives_continue_while_one_group_is_unavailable() {
                 Some((LeaseKeepAliveRequest { id }, request_receiver))
             });
         let mut client = LeaseClient::new(node(&cluster, 1));
-        let answers = client.lease_keep_alive(request_receiver).await;
-        let mut answers = answers.expect("a stream").into_inner();
+        let responses = client.lease_keep_alive(request_receiver).await;
+        let mut responses = responses.expect("a stream").into_inner();
         // Meanwhile, keepalives for the unavailable group time out repeatedly.
         let (mut kept, begun) = (BTreeSet::new(), Stopwatch::start());
         while begun.elapsed() < 6 * TIMEOUT || kept.is_empty() {
             for id in &leases {
                 request.send(*id).expect("the stream is open");
             }
-            while let Ok(answer) = tokio::time::timeout(TIMEOUT / 5, answers.message()).await {
-                let answer = answer
+            while let Ok(response) = tokio::time::timeout(TIMEOUT / 5, responses.message()).await {
+                let response = response
                     .expect("the stream failed")
                     .expect("the stream ended unexpectedly");
-                assert_eq!(answer.ttl, 3600);
-                kept.insert(answer.id);
+                assert_eq!(response.ttl, 3600);
+                kept.insert(response.id);
             }
         }
         assert!(kept.len() < leases.len(), "no group was unavailable");
@@ -376,8 +376,8 @@ fn gateway_serves_leases_locks_and_elections() {
     let mut client = cluster.client(1);
     let mut post = |path: &str, body: Value| {
         let body = body.to_string();
-        let answer = client.request("POST", path, &[], body.as_bytes());
-        answer.expect("the node responds").json()
+        let response = client.request("POST", path, &[], body.as_bytes());
+        response.expect("the node responds").json()
     };
     let granted = post("/v3/lease/grant", json!({"TTL": "60", "ID": "77"}));
     assert_eq!(granted["ID"], "77", "{granted}");

@@ -198,8 +198,8 @@ async fn prepare(channel: Channel) {
     let mut client = KvClient::new(channel);
     let mut last = 0;
     for _ in 0..5 {
-        let answer = client.put(put("there")).await.expect("a put").into_inner();
-        last = answer.header.expect("a header").revision;
+        let response = client.put(put("there")).await.expect("a put").into_inner();
+        last = response.header.expect("a header").revision;
     }
     assert!(last > 3);
     let compact = CompactionRequest {
@@ -231,9 +231,9 @@ fn through_gateway(address: &str, rejected: &RejectedRequest) -> (u16, Value) {
     };
     let body = body.expect("failed to serialize the request");
     let target = format!("/v3/kv/{path}");
-    let answer = Client::new(address).request("POST", &target, &[], &body);
-    let answer = answer.expect("the server responds");
-    (answer.status, answer.json())
+    let response = Client::new(address).request("POST", &target, &[], &body);
+    let response = response.expect("the server responds");
+    (response.status, response.json())
 }
 
 #[test]
@@ -292,7 +292,7 @@ async fn oversized_messages_exhaust_resources(channel: Channel) {
         request_union: Some(create),
     }]);
     let watch = match WatchClient::new(channel).watch(requests).await {
-        Ok(answers) => answers.into_inner().message().await.err(),
+        Ok(responses) => responses.into_inner().message().await.err(),
         Err(status) => Some(status),
     };
     for status in [put, campaign, watch] {
@@ -308,7 +308,10 @@ fn a_preflight_request_is_not_a_server_error(address: &str) {
         ("origin", "https://app.example.org"),
         ("access-control-request-method", "POST"),
     ];
-    let answer = Client::new(address).request("OPTIONS", "/v3/kv/range", &headers, b"");
-    let answer = answer.expect("the node responds");
-    assert_eq!((answer.status, answer.header("allow")), (405, Some("POST")));
+    let response = Client::new(address).request("OPTIONS", "/v3/kv/range", &headers, b"");
+    let response = response.expect("the node responds");
+    assert_eq!(
+        (response.status, response.header("allow")),
+        (405, Some("POST"))
+    );
 }

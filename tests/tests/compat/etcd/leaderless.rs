@@ -113,10 +113,10 @@ async fn reports_status(channel: Channel) {
 fn probes(cluster: &DevCluster) {
     let mut client = cluster.client(1);
     let mut get = |path: &str| {
-        let answer = client
+        let response = client
             .request("GET", path, &[], b"")
             .expect("the node responds");
-        (answer.status, answer.text())
+        (response.status, response.text())
     };
     let (status, body) = get("/health");
     assert_eq!(status, 503);

@@ -21,9 +21,9 @@ fn keepalive_of_a_revoked_lease_returns_zero_ttl() {
         request_sender
             .send(LeaseKeepAliveRequest { id: 4711 })
             .expect("the stream is open");
-        let answers = keeper.lease_keep_alive(keepalives).await;
-        let mut answers = answers.expect("a stream").into_inner();
-        let never = answers
+        let responses = keeper.lease_keep_alive(keepalives).await;
+        let mut responses = responses.expect("a stream").into_inner();
+        let never = responses
             .message()
             .await
             .expect("the stream failed")
@@ -36,7 +36,7 @@ fn keepalive_of_a_revoked_lease_returns_zero_ttl() {
                 request_sender
                     .send(LeaseKeepAliveRequest { id })
                     .expect("the stream is open");
-                let renewal = answers
+                let renewal = responses
                     .message()
                     .await
                     .expect("the stream failed")

@@ -37,9 +37,9 @@ fn cluster_without_users_reports_auth_as_disabled() {
     }
     let mut client = cluster.client(1);
     let mut post = |path: &str, body: Value| {
-        let answer = client.request("POST", path, &[], body.to_string().as_bytes());
-        let answer = answer.expect("the node responds");
-        (answer.status, answer.json())
+        let response = client.request("POST", path, &[], body.to_string().as_bytes());
+        let response = response.expect("the node responds");
+        (response.status, response.json())
     };
     let user = json!({"name": "root", "password": "secret"});
     let (status, body) = post("/v3/auth/authenticate", user.clone());
@@ -167,10 +167,10 @@ fn move_leader_and_member_remove_work() {
 }
 
 fn get(client: &mut Client, path: &str) -> (u16, String) {
-    let answer = client
+    let response = client
         .request("GET", path, &[], b"")
         .expect("the node responds");
-    (answer.status, answer.text())
+    (response.status, response.text())
 }
 
 fn probes(client: &mut Client) {
@@ -201,8 +201,8 @@ fn probes(client: &mut Client) {
     assert_eq!(get(client, "/healthz"), (200, "ok\n".to_owned()));
 }
 
-fn code_and_message<T>(answer: Result<T, Status>) -> (Code, String) {
-    let status = answer.err().expect("the request is rejected");
+fn code_and_message<T>(response: Result<T, Status>) -> (Code, String) {
+    let status = response.err().expect("the request is rejected");
     (status.code(), status.message().to_owned())
 }
 

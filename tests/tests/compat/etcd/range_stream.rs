@@ -100,7 +100,7 @@ fn merged_chunks_equal_the_range_response() {
                 .await
                 .expect("a range")
                 .into_inner();
-            let summary = |answer: RangeResponse| (answer.kvs, answer.more, answer.count);
+            let summary = |response: RangeResponse| (response.kvs, response.more, response.count);
             assert_eq!(summary(whole), summary(expected));
         }
         refusals(&mut client).await;

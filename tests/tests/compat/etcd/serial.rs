@@ -124,8 +124,8 @@ impl Actor {
         match self.dice.roll(10) {
             0..3 => {
                 let put = put(&key, value.as_str());
-                let answer = client.put(put).await?.into_inner();
-                let revision = answer.header.expect("a header").revision as u64;
+                let response = client.put(put).await?.into_inner();
+                let revision = response.header.expect("a header").revision as u64;
                 Ok((revision, SerialOperation::Put { key, value }))
             }
             3 => {
@@ -133,9 +133,9 @@ impl Actor {
                     key: key.clone().into(),
                     ..DeleteRangeRequest::default()
                 };
-                let answer = client.delete_range(delete).await?.into_inner();
-                let revision = answer.header.expect("a header").revision as u64;
-                match answer.deleted {
+                let response = client.delete_range(delete).await?.into_inner();
+                let revision = response.header.expect("a header").revision as u64;
+                match response.deleted {
                     0 => Ok((
                         revision,
                         SerialOperation::Read {
@@ -166,9 +166,9 @@ impl Actor {
             range_end: range_end.into(),
             ..RangeRequest::default()
         };
-        let answer = client.range(range).await?.into_inner();
-        let revision = answer.header.as_ref().expect("a header").revision as u64;
-        let found = found(answer);
+        let response = client.range(range).await?.into_inner();
+        let revision = response.header.as_ref().expect("a header").revision as u64;
+        let found = found(response);
         self.seen.extend(
             found
                 .iter()
@@ -207,9 +207,9 @@ impl Actor {
             success: then.collect(),
             failure: Vec::new(),
         };
-        let answer = client.txn(txn).await?.into_inner();
-        let revision = answer.header.expect("a header").revision as u64;
-        let succeeded = answer.succeeded;
+        let response = client.txn(txn).await?.into_inner();
+        let revision = response.header.expect("a header").revision as u64;
+        let succeeded = response.succeeded;
         Ok((
             revision,
             SerialOperation::Swapped {
@@ -221,15 +221,15 @@ impl Actor {
     }
 }
 
-fn found(answer: RangeResponse) -> BTreeMap<String, (u64, String)> {
-    let ascends = answer.kvs.is_sorted_by(|a, b| a.key < b.key);
-    assert!(ascends, "{answer:?}");
-    assert_eq!(answer.count, answer.kvs.len() as i64, "{answer:?}");
+fn found(response: RangeResponse) -> BTreeMap<String, (u64, String)> {
+    let ascends = response.kvs.is_sorted_by(|a, b| a.key < b.key);
+    assert!(ascends, "{response:?}");
+    assert_eq!(response.count, response.kvs.len() as i64, "{response:?}");
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
     let pair = |kv: caucus_etcd_wire::mvccpb::KeyValue| {
         (text(&kv.key), (kv.mod_revision as u64, text(&kv.value)))
     };
-    answer.kvs.into_iter().map(pair).collect()
+    response.kvs.into_iter().map(pair).collect()
 }
 
 /// The writes of each key by revision. `None` is a deletion.
@@ -241,10 +241,10 @@ impl KeyHistories {
         for number in 0..2 * DIRECTORIES {
             let key = key(number);
             let target = format!("{}?history&limit=1000", kv::path(&key));
-            let answer = client
+            let response = client
                 .request("GET", &target, &[], b"")
                 .expect("the node responds");
-            let page = answer.json();
+            let page = response.json();
             assert_eq!(page.get("below"), None, "the history exceeds one page");
             let mut changes = BTreeMap::new();
             for change in page["changes"].as_array().expect("changes") {

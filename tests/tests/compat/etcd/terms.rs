@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 const LIMIT: Duration = Duration::from_secs(60);
 
 fn post(client: &mut Client, path: &str, body: &Value) -> Option<Value> {
-    let answer = client.request("POST", path, &[], body.to_string().as_bytes());
-    let answer = answer.ok().filter(|answer| answer.status == 200)?;
-    Some(answer.json())
+    let response = client.request("POST", path, &[], body.to_string().as_bytes());
+    let response = response.ok().filter(|response| response.status == 200)?;
+    Some(response.json())
 }
 
 fn number(value: &Value) -> u64 {

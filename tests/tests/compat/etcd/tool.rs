@@ -148,10 +148,10 @@ fn gateway_uses_the_etcd_json_format() {
     let mut client = Client::new(&cluster.address(1));
     let mut post = |path: &str, body: Value| {
         let body = body.to_string();
-        let answer = client.request("POST", path, &[], body.as_bytes());
-        let answer = answer.expect("the node responds");
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        answer.json()
+        let response = client.request("POST", path, &[], body.as_bytes());
+        let response = response.expect("the node responds");
+        assert_eq!(response.status, 200, "{}", response.text());
+        response.json()
     };
     let put = post("/v3/kv/put", json!({"key": "Zm9v", "value": "YmFy"}));
     let revision = put["header"]["revision"]

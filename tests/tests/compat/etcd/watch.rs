@@ -30,7 +30,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 struct WatchExchange {
     kv: KvClient<Channel>,
     request_sender: mpsc::UnboundedSender<WatchRequest>,
-    answers: Streaming<WatchResponse>,
+    responses: Streaming<WatchResponse>,
     /// The revisions of the writes so far.
     revisions: Vec<i64>,
     /// A transcript of all responses, with each revision replaced by the index of its write.
@@ -51,11 +51,11 @@ impl WatchExchange {
                 let request = request_receiver.recv().await?;
                 Some((request, request_receiver))
             });
-        let answers = watch.watch(request_receiver).await;
+        let responses = watch.watch(request_receiver).await;
         let mut exchange = WatchExchange {
             kv: KvClient::new(channel),
             request_sender,
-            answers: answers.expect("a stream").into_inner(),
+            responses: responses.expect("a stream").into_inner(),
             revisions: Vec::new(),
             transcript: Vec::new(),
         };
@@ -73,7 +73,7 @@ impl WatchExchange {
     }
 
     async fn next(&mut self) -> WatchResponse {
-        let next = tokio::time::timeout(RESPONSE_TIMEOUT, self.answers.message()).await;
+        let next = tokio::time::timeout(RESPONSE_TIMEOUT, self.responses.message()).await;
         let next =
             next.unwrap_or_else(|_| panic!("no further response after {:#?}", self.transcript));
         next.expect("the stream failed")
@@ -82,18 +82,18 @@ impl WatchExchange {
 
     /// Records a response that carries no events.
     async fn note(&mut self, what: &str) -> WatchResponse {
-        let answer = self.next().await;
+        let response = self.next().await;
         let note = format!(
             "{what}: id {} created {} canceled {} reason {:?} compacted {} events {}",
-            answer.watch_id,
-            answer.created,
-            answer.canceled,
-            answer.cancel_reason,
-            answer.compact_revision > 0,
-            answer.events.len(),
+            response.watch_id,
+            response.created,
+            response.canceled,
+            response.cancel_reason,
+            response.compact_revision > 0,
+            response.events.len(),
         );
         self.transcript.push(note);
-        answer
+        response
     }
 
     /// Records `count` events of a watch. The events of one revision must arrive in one response.
@@ -101,11 +101,11 @@ impl WatchExchange {
         let mut last = 0;
         let mut seen = 0;
         while seen < count {
-            let answer = self.next().await;
-            let header = answer.header.expect("a header").revision;
-            assert!(!answer.events.is_empty(), "{answer:?}");
-            seen += answer.events.len();
-            let events: Vec<Event> = answer.events;
+            let response = self.next().await;
+            let header = response.header.expect("a header").revision;
+            assert!(!response.events.is_empty(), "{response:?}");
+            seen += response.events.len();
+            let events: Vec<Event> = response.events;
             for event in &events {
                 let kv = event.kv.as_ref().expect("a key");
                 assert!(
@@ -115,7 +115,7 @@ impl WatchExchange {
                 assert!(header >= kv.mod_revision);
                 let note = format!(
                     "{what} {}: {:?} {} before {}",
-                    answer.watch_id,
+                    response.watch_id,
                     event.r#type(),
                     self.shown(kv),
                     event
@@ -315,10 +315,10 @@ fn progress_notification_covers_all_watches() {
             exchange.send_request(progress());
             let (mut created, mut event_count, mut marks) = (false, 0, 0);
             while event_count < PAST || marks < 2 {
-                let answer = exchange.next().await;
-                created |= answer.created;
-                event_count += answer.events.len();
-                if answer.watch_id == NO_WATCH {
+                let response = exchange.next().await;
+                created |= response.created;
+                event_count += response.events.len();
+                if response.watch_id == NO_WATCH {
                     marks += 1;
                     assert!(
                         !created || event_count == PAST,

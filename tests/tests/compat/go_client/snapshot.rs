@@ -43,9 +43,9 @@ impl Programs {
     }
 
     fn listed(&self, endpoints: &str) -> Value {
-        let answer = self.run_etcdctl(endpoints, "get --from-key \u{1} -w json");
-        let mut answer: Value = serde_json::from_str(&answer).expect("JSON");
-        answer["kvs"].take()
+        let response = self.run_etcdctl(endpoints, "get --from-key \u{1} -w json");
+        let mut response: Value = serde_json::from_str(&response).expect("JSON");
+        response["kvs"].take()
     }
 
     /// Starts an etcd server from a snapshot. Returns the process and its address.

@@ -38,10 +38,10 @@ fn final_response(address: &str, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(address).expect("a connection");
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
     stream.write_all(bytes).unwrap();
-    let mut answer = Vec::new();
-    let closed = stream.read_to_end(&mut answer);
+    let mut response = Vec::new();
+    let closed = stream.read_to_end(&mut response);
     closed.expect("the server closes the connection");
-    answer
+    response
 }
 
 fn hello() -> Vec<u8> {
@@ -171,8 +171,15 @@ fn many(here: &str) {
         }
         client.flush().await.expect("failed to send the requests");
         for _ in 0..5_000 {
-            let answer = client.answer().await.expect("the server responds").answer;
-            assert_eq!(answer, Ok(ZkResponse::Names(vec!["zookeeper".to_owned()])));
+            let response = client
+                .respond()
+                .await
+                .expect("the server responds")
+                .response;
+            assert_eq!(
+                response,
+                Ok(ZkResponse::Names(vec!["zookeeper".to_owned()]))
+            );
         }
     });
 }

@@ -10,7 +10,7 @@ pub(crate) async fn call(client: &mut Client, request: Request) -> Result<ZkResp
         .call(request)
         .await
         .expect("the server responds")
-        .answer
+        .response
 }
 
 /// Returns a request that creates a znode with an open ACL.

@@ -1,9 +1,9 @@
 //! Compares Caucus with a real ZooKeeper on generated sessions. `tests/README.md` lists the settings and the masks.
 
-mod answers;
 mod life;
 mod pair;
 mod requests;
+mod responses;
 mod watches;
 mod writers;
 

@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Returns the version of `/a`, or `None` if the connection is lost.
 async fn version(client: &mut Client) -> Option<i32> {
     let reply = client.call(Request::GetData(read("/a"))).await.ok()?;
-    let Ok(ZkResponse::Data(_, stat)) = reply.answer else {
+    let Ok(ZkResponse::Data(_, stat)) = reply.response else {
         panic!("{reply:?}");
     };
     assert!(reply.zxid >= stat.mzxid, "{} {stat:?}", reply.zxid);

@@ -67,7 +67,7 @@ async fn close_always_gets_a_response(cluster: &DevCluster) {
             }
             let reply = client.call(Request::Close).await;
             let reply = reply.expect("the response precedes the end of the connection");
-            assert_eq!(reply.answer, Ok(ZkResponse::Empty));
+            assert_eq!(reply.response, Ok(ZkResponse::Empty));
         }
     };
     futures::future::join_all((0..24).map(|number| closer(1 + number % 3))).await;
@@ -83,9 +83,9 @@ async fn connect(cluster: &DevCluster, node: u32, timeout_ms: i32) -> Client {
 async fn built_in_znodes_have_empty_data(cluster: &DevCluster) {
     let mut client = connect(cluster, 1, SESSION_MS).await;
     for path in ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"] {
-        let answer = call(&mut client, Request::GetData(read(path))).await;
-        let is_empty = matches!(&answer, Ok(ZkResponse::Data(Some(data), _)) if data.is_empty());
-        assert!(is_empty, "{path}: {answer:?}");
+        let response = call(&mut client, Request::GetData(read(path))).await;
+        let is_empty = matches!(&response, Ok(ZkResponse::Data(Some(data), _)) if data.is_empty());
+        assert!(is_empty, "{path}: {response:?}");
     }
 }
 

@@ -117,7 +117,7 @@ async fn churn(client: &mut Client) {
     steps.into_iter().for_each(|step| client.enqueue(step));
     client.flush().await.expect("the connection is open");
     for _ in 0..count {
-        assert!(client.answer().await.expect("a response").answer.is_ok());
+        assert!(client.respond().await.expect("a response").response.is_ok());
     }
 }
 

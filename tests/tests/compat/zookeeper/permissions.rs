@@ -190,7 +190,7 @@ fn watches_and_pipelined_writes_count_against_user_limits() {
         }
         client.flush().await.unwrap();
         for _ in 0..200 {
-            created += u128::from(client.answer().await.unwrap().answer.is_ok());
+            created += u128::from(client.respond().await.unwrap().response.is_ok());
         }
         let allowed = 12 + started.elapsed().as_millis() / 100;
         assert!((1..=allowed).contains(&created), "{created}");

@@ -66,7 +66,7 @@ impl Clients {
     /// Sends a POST and returns the response body on success.
     fn post(&mut self, target: &str, body: &Value) -> Option<Value> {
         match self.client.try_send("POST", target, body) {
-            Ok(answer) if answer.status < 300 => Some(answer.json()),
+            Ok(response) if response.status < 300 => Some(response.json()),
             Ok(_) | Err(_) => {
                 self.next();
                 None
@@ -245,7 +245,7 @@ fn fill_logs(addresses: &[String], filling: &Arc<Filling>) -> WorkloadStep {
             .client
             .request("PUT", &path, &headers, value.as_bytes());
         match put {
-            Ok(answer) if answer.status < 300 => {
+            Ok(response) if response.status < 300 => {
                 filling.values.fetch_add(1, Ordering::Relaxed);
                 let pauses = if filling.at_full_speed.load(Ordering::Relaxed) {
                     1
@@ -272,7 +272,7 @@ fn let_leases_expire(addresses: &[String]) -> WorkloadStep {
             let key = format!("/ending/{}/k{turn}", (turn + directory) % 7);
             let target = format!("{}?lease={lease}", kv::path(&key));
             let put = clients.client.request("PUT", &target, &[], b"1");
-            if !put.is_ok_and(|answer| answer.status < 300) {
+            if !put.is_ok_and(|response| response.status < 300) {
                 return clients.next();
             }
         }
@@ -324,7 +324,7 @@ impl RenewedLease {
         let shown = wait_for("a response about the lease", LIMIT, || {
             let path = format!("/v1/leases/{}", held.lease);
             let shown = client.request("GET", &path, &[], b"");
-            shown.ok().filter(|answer| !answer.is_retryable())
+            shown.ok().filter(|response| !response.is_retryable())
         });
         assert!(
             shown.status == 200 || held.ttl_has_elapsed(),
@@ -344,8 +344,8 @@ fn keep_alive(addresses: &[String], kept: &Arc<RenewedLease>) -> WorkloadStep {
         };
         let since = Stopwatch::start();
         let request = json!({ "leases": [now.lease] });
-        if let Some(answer) = clients.post("/v1/leases/keepalive", &request) {
-            if answer["leases"][0]["ttl"] == json!(KEPT_TTL_S) {
+        if let Some(response) = clients.post("/v1/leases/keepalive", &request) {
+            if response["leases"][0]["ttl"] == json!(KEPT_TTL_S) {
                 now.since = since;
             } else {
                 if !now.ttl_has_elapsed() {

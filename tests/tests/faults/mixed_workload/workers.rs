@@ -46,28 +46,28 @@ impl FailoverClient {
     ) -> Option<HttpResponse> {
         let at = self.at % self.clients.len();
         let sent = self.clients[at].try_send_as(name, what, body);
-        let answer = sent.ok().filter(|answer| answer.status < 500);
-        if answer.is_none() {
+        let response = sent.ok().filter(|response| response.status < 500);
+        if response.is_none() {
             self.at += 1;
             pause();
         }
-        answer
+        response
     }
 
     /// Retries until a final response arrives. A retry is safe only for a read or with an idempotency key.
     #[track_caller]
     fn send(&mut self, what: (&str, &str), name: Option<&str>, body: &Value) -> HttpResponse {
         wait_for(what.1, LIMIT, || {
-            let answer = self.try_send(what, name, body)?;
-            (!answer.is_retryable()).then_some(answer)
+            let response = self.try_send(what, name, body)?;
+            (!response.is_retryable()).then_some(response)
         })
     }
 
     #[track_caller]
     fn get(&mut self, target: &str) -> Value {
-        let answer = self.send(("GET", target), None, &Value::Null);
-        assert_eq!(answer.status, 200, "{target}: {}", answer.text());
-        answer.json()
+        let response = self.send(("GET", target), None, &Value::Null);
+        assert_eq!(response.status, 200, "{target}: {}", response.text());
+        response.json()
     }
 }
 
@@ -90,13 +90,13 @@ pub(super) fn publish_configuration(mut any: FailoverClient, over: &AtomicBool) 
     while !over.load(Ordering::Acquire) {
         value += 1;
         let name = format!("config-{value}");
-        let answer = any.send(
+        let response = any.send(
             ("PUT", "/v1/config/day/a?author=day"),
             Some(&name),
             &json!(value),
         );
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        let version = answer.json()["version"].as_u64().expect("a version");
+        assert_eq!(response.status, 200, "{}", response.text());
+        let version = response.json()["version"].as_u64().expect("a version");
         published.push((version, value));
     }
     published
@@ -248,9 +248,9 @@ pub(super) fn publish_messages(mut any: FailoverClient, over: &AtomicBool) -> BT
         let messages: Vec<Value> = (next..next + 3).map(|n| json!({ "value": n })).collect();
         let name = format!("message-{next}");
         let body = json!({ "messages": messages });
-        let answer = any.send(("POST", "/v1/topics/day/messages"), Some(&name), &body);
-        assert_eq!(answer.status, 201, "{}", answer.text());
-        let first = answer.json()["first"].as_u64().expect("an offset");
+        let response = any.send(("POST", "/v1/topics/day/messages"), Some(&name), &body);
+        assert_eq!(response.status, 201, "{}", response.text());
+        let first = response.json()["first"].as_u64().expect("an offset");
         published.extend((first..).zip(next..next + 3));
         next += 3;
     }
@@ -322,15 +322,15 @@ pub(super) fn keep_a_lease(mut any: FailoverClient, over: &AtomicBool) -> usize 
     let (mut kept, mut last) = (0, Stopwatch::start());
     while !over.load(Ordering::Acquire) {
         let sent = Stopwatch::start();
-        if let Some(answer) = any.try_send(("POST", &target), None, &Value::Null)
-            && !answer.is_retryable()
+        if let Some(response) = any.try_send(("POST", &target), None, &Value::Null)
+            && !response.is_retryable()
         {
             assert_eq!(
-                answer.status,
+                response.status,
                 200,
                 "after {:?}: {}",
                 last.elapsed(),
-                answer.text()
+                response.text()
             );
             (kept, last) = (kept + 1, sent);
         }

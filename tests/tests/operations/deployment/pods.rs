@@ -110,8 +110,8 @@ impl LoopbackPods {
     /// Waits until the cluster consists of exactly these nodes, each with a replica of every group.
     fn await_members(&self, expected: &[u64]) {
         wait_for("the expected nodes to hold all replicas", LIMIT, || {
-            let answer = self.client(1).request("GET", "/v1/cluster", &[], b"").ok();
-            let cluster = answer.filter(|answer| answer.status == 200)?.json();
+            let response = self.client(1).request("GET", "/v1/cluster", &[], b"").ok();
+            let cluster = response.filter(|response| response.status == 200)?.json();
             let (nodes, groups) = (cluster["nodes"].as_array()?, cluster["groups"].as_array()?);
             let is_full =
                 |node: &Value| node["replicas"] == groups.len() && node["in_placement"] == true;

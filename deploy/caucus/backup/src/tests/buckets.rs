@@ -28,7 +28,7 @@ fn decoded(text: &str) -> String {
 }
 
 impl MockBucket {
-    fn answer(&mut self, head: &str, body: Vec<u8>) -> (u16, Vec<u8>) {
+    fn respond(&mut self, head: &str, body: Vec<u8>) -> (u16, Vec<u8>) {
         let mut words = head.split(' ');
         let (method, target) = (words.next().unwrap(), words.next().unwrap());
         if let Some((_, query)) = target.split_once('?') {
@@ -112,7 +112,7 @@ async fn serve(connection: TcpStream, bucket: Arc<Mutex<MockBucket>>) {
         .find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
     connection.read_exact(&mut body).await.unwrap();
-    let (status, body) = bucket.lock().unwrap().answer(&head, body);
+    let (status, body) = bucket.lock().unwrap().respond(&head, body);
     let head = format!(
         "HTTP/1.1 {status} Mock\r\nconnection: close\r\netag: \"1\"\r\ncontent-length: {}\r\n\r\n",
         body.len()

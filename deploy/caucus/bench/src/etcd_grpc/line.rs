@@ -109,13 +109,13 @@ impl GrpcConnection {
         A: Message + Default,
     {
         poll_fn(|context| self.sender.poll_ready(context)).await?;
-        let (answer, mut stream) = self.sender.send_request(head.clone(), false)?;
+        let (response, mut stream) = self.sender.send_request(head.clone(), false)?;
         stream.send_data(framed(message), true)?;
-        let answer = answer.await?;
-        if answer.status() != StatusCode::OK {
-            return Err(RequestFailure::Refused(answer.status().to_string()));
+        let response = response.await?;
+        if response.status() != StatusCode::OK {
+            return Err(RequestFailure::Refused(response.status().to_string()));
         }
-        let (head, mut body) = answer.into_parts();
+        let (head, mut body) = response.into_parts();
         let message = collect(&mut body).await?;
         let trailers = body.trailers().await?;
         // A trailers-only response has its status in the headers.

@@ -46,14 +46,14 @@ impl BenchConnection for HttpConnection {
             true => etcd_gateway::encode(&self.host, request, &mut self.outgoing),
             false => caucus::encode(&self.host, request, &mut self.outgoing),
         }
-        let mut answer = self.exchange(Some(request), true).await;
-        if answer.is_ok() && !self.outgoing.is_empty() {
-            answer = self.exchange(Some(request), false).await;
+        let mut response = self.exchange(Some(request), true).await;
+        if response.is_ok() && !self.outgoing.is_empty() {
+            response = self.exchange(Some(request), false).await;
         }
-        if matches!(answer, Err(RequestFailure::Broken(_))) {
+        if matches!(response, Err(RequestFailure::Broken(_))) {
             self.stream = None;
         }
-        answer
+        response
     }
 }
 

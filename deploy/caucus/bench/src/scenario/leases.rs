@@ -111,8 +111,8 @@ async fn keep_alive(
     };
     let mut responses = responses.into_inner();
     let counting = async {
-        while let Ok(Some(answer)) = responses.message().await {
-            lost.fetch_add(u64::from(answer.ttl <= 0), Ordering::Relaxed);
+        while let Ok(Some(response)) = responses.message().await {
+            lost.fetch_add(u64::from(response.ttl <= 0), Ordering::Relaxed);
         }
     };
     let sending = async {

@@ -65,15 +65,15 @@ impl BenchConnection for Session {
 
     async fn preload(&mut self, pair: BenchPair<'_>) -> Result<(), RequestFailure> {
         let request = || create(pair.key, pair.value.as_bytes(), PERSISTENT);
-        let mut answer = self.call(request()).await?;
-        if answer == Err(Code::NoNode) {
+        let mut response = self.call(request()).await?;
+        if response == Err(Code::NoNode) {
             for (end, _) in pair.key.match_indices('/').skip(1) {
                 // The second attempt fails if a parent is still missing.
                 _ = self.call(create(&pair.key[..end], b"", PERSISTENT)).await?;
             }
-            answer = self.call(request()).await?;
+            response = self.call(request()).await?;
         }
-        created(pair.key, answer)
+        created(pair.key, response)
     }
 
     async fn close(&mut self) {
@@ -89,8 +89,8 @@ impl Session {
     async fn lock(&mut self, number: usize) -> Result<(), RequestFailure> {
         let directory = format!("/bench-lock-{number}");
         if !std::mem::replace(&mut self.has_directory, true) {
-            let answer = self.call(create(&directory, b"", PERSISTENT)).await?;
-            created(&directory, answer)?;
+            let response = self.call(create(&directory, b"", PERSISTENT)).await?;
+            created(&directory, response)?;
         }
         let request = create(&format!("{directory}/l-"), b"", EPHEMERAL_SEQUENTIAL);
         let ZkResponse::Path(path) = self.call(request).await?.map_err(refused)? else {
@@ -120,7 +120,7 @@ impl Session {
         };
         let reply = client.call(request).await.map_err(broken)?;
         self.client = Some(client);
-        Ok(reply.answer)
+        Ok(reply.response)
     }
 }
 
@@ -177,8 +177,8 @@ fn refused(code: Code) -> RequestFailure {
     RequestFailure::Refused(format!("ZooKeeper error {}", code.number()))
 }
 
-fn created(path: &str, answer: Result<ZkResponse, Code>) -> Result<(), RequestFailure> {
-    match answer {
+fn created(path: &str, response: Result<ZkResponse, Code>) -> Result<(), RequestFailure> {
+    match response {
         Ok(_) | Err(Code::NodeExists) => Ok(()),
         Err(code) => Err(RequestFailure::Refused(format!(
             "cannot create {path}: ZooKeeper error {}",

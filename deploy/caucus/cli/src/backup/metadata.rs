@@ -12,7 +12,7 @@ use hyper::header::CONTENT_TYPE;
 
 use super::RestoreSummary;
 use super::remote::send_with_retry;
-use crate::endpoints::{Ask, Endpoints, Error};
+use crate::endpoints::{ApiRequest, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
 
@@ -123,7 +123,7 @@ async fn send(
     let mut body = BytesMut::new();
     metadata.append(&mut body);
     let path = format!("/v1/restore/metadata?timeout=60&{query}");
-    let request = Ask::new(Method::POST, path).header(CONTENT_TYPE, MEDIA_TYPE);
+    let request = ApiRequest::new(Method::POST, path).header(CONTENT_TYPE, MEDIA_TYPE);
     let request = request.expect("the media type is a valid header value");
     let request = request.body(Bytes::from(body)).repeatable();
     send_with_retry(endpoints, &request.wait(Duration::from_secs(60))).await

@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::written::WrittenKeys;
-use crate::endpoints::{Ask, Endpoints, Error};
+use crate::endpoints::{ApiRequest, Endpoints, Error};
 use crate::kv::encoded;
 use crate::request::{body, get, post};
 
@@ -156,7 +156,7 @@ impl Remote {
             (false, Some(up_to)) => format!("?zxids_up_to={up_to}"),
             (false, None) => String::new(),
         };
-        let request = Ask::new(Method::POST, format!("/v1/restore{query}"));
+        let request = ApiRequest::new(Method::POST, format!("/v1/restore{query}"));
         let request = request.header(CONTENT_TYPE, MEDIA_TYPE);
         let mut request = request.expect("the media type is a valid header value");
         if self.written.is_some() {
@@ -215,7 +215,7 @@ impl Remote {
 /// Sends a request of a backup or a restore, which must outlast a longer outage than other commands.
 pub(super) async fn send_with_retry<T: DeserializeOwned>(
     endpoints: &Endpoints,
-    request: &Ask,
+    request: &ApiRequest,
 ) -> Result<T, Error> {
     let request = request.clone().retry_rounds(ROUNDS);
     endpoints.send_for(&request).await

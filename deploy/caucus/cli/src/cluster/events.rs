@@ -8,7 +8,7 @@ use caucus_http_types::activity::{ClusterEvents, MissingNode};
 use serde_json::value::RawValue;
 
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Ask, Endpoints, Error};
+use crate::endpoints::{ApiRequest, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::{OutputFormat, print_bytes};
@@ -51,7 +51,7 @@ pub struct EventsArgs {
 }
 
 impl EventsArgs {
-    fn request(&self, since_ms: u64) -> Ask {
+    fn request(&self, since_ms: u64) -> ApiRequest {
         // A follower must know all older events, or its next poll would print them as new.
         let limit = if self.follow { EVENTS_MAX } else { self.limit };
         let kinds = (!self.kind.is_empty()).then(|| self.kind.join(","));
@@ -70,7 +70,7 @@ struct EventPage {
 }
 
 impl EventPage {
-    async fn fetch(endpoints: &Endpoints, request: &Ask) -> Result<EventPage, Error> {
+    async fn fetch(endpoints: &Endpoints, request: &ApiRequest) -> Result<EventPage, Error> {
         let body = endpoints.send(request).await?;
         Ok(EventPage {
             parsed: endpoints.read(&body)?,

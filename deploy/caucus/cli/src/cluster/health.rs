@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::table::{self, field};
 use super::{POLL_INTERVAL, parsed};
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
+use crate::endpoints::ApiRequest;
 use crate::fatal::Fatal;
 use crate::output::{OutputFormat, print_bytes};
 use crate::request::{body, get, post};
@@ -35,7 +35,7 @@ impl WaitArgs {
     pub(super) async fn poll<T: DeserializeOwned>(
         &self,
         target: &ClientArgs,
-        request: &Ask,
+        request: &ApiRequest,
         passes: impl Fn(&T) -> bool,
     ) -> Result<(T, Value), Fatal> {
         let endpoints = target.cluster.connect()?;

@@ -28,7 +28,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Ask, Endpoints, Error};
+use crate::endpoints::{ApiRequest, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::output::OutputFormat;
 use crate::request::{body, delete, get, post};
@@ -245,7 +245,7 @@ pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
             "--wait applies only to `caucus cluster status` and `caucus cluster replication`",
         )),
         (Some(Show::Upgrade), None) => {
-            let request = Ask::new(Method::POST, "/v1/cluster/upgrade".to_owned());
+            let request = ApiRequest::new(Method::POST, "/v1/cluster/upgrade".to_owned());
             print_response(&args.target, &request.repeatable()).await
         }
         (None, None) => print_nodes(args.target, "/v1/cluster".to_owned()).await,
@@ -336,8 +336,8 @@ pub(crate) async fn node(command: NodeCommand) -> Result<(), Fatal> {
 }
 
 impl NodeChangeArgs {
-    fn request(&self, method: Method, how: &str) -> Ask {
-        Ask::new(method, format!("/v1/nodes/{}{how}", self.node))
+    fn request(&self, method: Method, how: &str) -> ApiRequest {
+        ApiRequest::new(method, format!("/v1/nodes/{}{how}", self.node))
     }
 
     async fn make(&self, method: Method, how: &str) -> Result<(), Fatal> {
@@ -538,7 +538,7 @@ async fn list_groups(target: ClientArgs) -> Result<(), Fatal> {
     show(groups, target.output)
 }
 
-async fn print_response(target: &ClientArgs, request: &Ask) -> Result<(), Fatal> {
+async fn print_response(target: &ClientArgs, request: &ApiRequest) -> Result<(), Fatal> {
     show(target.fetch(request).await?, target.output)
 }
 

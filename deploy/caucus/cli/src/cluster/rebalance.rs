@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{outcome, parsed, print_response, show};
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Ask, Endpoints, Error};
+use crate::endpoints::{ApiRequest, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::OutputFormat;
@@ -79,7 +79,7 @@ pub(crate) async fn rebalance(args: Rebalance) -> Result<(), Fatal> {
             "a plan and --wait apply only to `caucus rebalance apply`",
         ));
     }
-    let change = |verb| Ask::new(Method::POST, format!("/v1/rebalance/{verb}")).repeatable();
+    let change = |verb| ApiRequest::new(Method::POST, format!("/v1/rebalance/{verb}")).repeatable();
     let request = match args.what {
         RebalanceAction::Status => get("/v1/rebalance"),
         RebalanceAction::Plan => get("/v1/rebalance/plan"),
@@ -130,7 +130,7 @@ async fn start(
     saved: Option<&SavedPlan>,
     history: Option<&[PlanStatus]>,
 ) -> Result<Value, Fatal> {
-    let mut request = Ask::new(Method::POST, "/v1/rebalance/apply".to_owned());
+    let mut request = ApiRequest::new(Method::POST, "/v1/rebalance/apply".to_owned());
     if let Some(saved) = saved {
         request = request.body(saved.json.clone());
     }

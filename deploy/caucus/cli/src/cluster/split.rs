@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use super::table::field;
 use super::{parsed, poll, print, show, unexpected_response};
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
+use crate::endpoints::ApiRequest;
 use crate::fatal::Fatal;
 use crate::request::{body, post};
 use crate::terminal::progress;
@@ -152,7 +152,7 @@ fn change(action: SplitAction, prefix: Option<&str>) -> SplitChange {
 /// has the [`boundaries`] that the change must produce, unless the cluster chooses them.
 async fn send(
     target: &ClientArgs,
-    request: Ask,
+    request: ApiRequest,
     awaited: Option<&str>,
     wanted: Option<Vec<ReportedStart>>,
 ) -> Result<(), Fatal> {

@@ -8,7 +8,7 @@ use hyper::Method;
 use super::progress::MoveProgressBar;
 use super::{POLL_INTERVAL, fetch};
 use crate::client_args::ClientArgs;
-use crate::endpoints::Ask;
+use crate::endpoints::ApiRequest;
 use crate::fatal::Fatal;
 use crate::request::get;
 
@@ -72,7 +72,7 @@ async fn verify(target: &ClientArgs, group: u32) -> Result<VerifiedGroup, Fatal>
         index: None,
         detail,
     };
-    let start = Ask::new(Method::POST, format!("/v1/groups/{group}/verify")).repeatable();
+    let start = ApiRequest::new(Method::POST, format!("/v1/groups/{group}/verify")).repeatable();
     let before = match endpoints.send_for::<Consistency>(&start).await {
         Ok(before) => before,
         Err(error) if error.is_retryable() => return Ok(incomplete(error.to_string())),

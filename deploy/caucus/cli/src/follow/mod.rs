@@ -15,7 +15,7 @@ use self::promote::PromoteArgs;
 use self::start::FollowSourceArgs;
 pub(crate) use self::verify::Comparison;
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Ask, Endpoints, Error};
+use crate::endpoints::{ApiRequest, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::request::{get, post};
 use crate::targeted::Targeted;
@@ -103,14 +103,14 @@ async fn stop(target: &ClientArgs) -> Result<(), Fatal> {
     target.output.print(&json)
 }
 
-fn status_request() -> Ask {
+fn status_request() -> ApiRequest {
     get("/v1/follow").wait(SOURCE_WAIT)
 }
 
 /// Returns a status, and its JSON text for the output.
 async fn send_for_status(
     endpoints: &Endpoints,
-    request: &Ask,
+    request: &ApiRequest,
 ) -> Result<(FollowStatus, Box<RawValue>), Error> {
     let json = endpoints.send_for_text(request).await?;
     Ok((endpoints.read(json.get().as_bytes())?, json))

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, SERVER_WAIT, send_for_status, status_request};
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Ask, Cluster, Endpoints, Error};
+use crate::endpoints::{ApiRequest, Cluster, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::output::{OutputFormat, print_preview};
@@ -145,7 +145,7 @@ impl PromotionWait {
 /// Sends one request. A second one could start another attempt after an abort, so only the status is read again.
 pub(super) async fn take_over(
     endpoints: &Endpoints,
-    request: Ask,
+    request: ApiRequest,
     mut wait: PromotionWait,
 ) -> Result<(FollowStatus, Box<RawValue>), Fatal> {
     let request = request.wait(SERVER_WAIT);

@@ -6,7 +6,7 @@ use caucus_http_types::cluster::Cluster as ClusterState;
 use serde::de::DeserializeOwned;
 
 use crate::access::first_line;
-use crate::endpoints::{Ask, Cluster, Endpoints, Error};
+use crate::endpoints::{ApiRequest, Cluster, Endpoints, Error};
 use crate::fatal::Fatal;
 use crate::request::get;
 
@@ -47,7 +47,7 @@ impl HookConnection {
 /// Sends an idempotent request. A node that is still starting refuses it, so the other endpoints are tried as well.
 pub(super) async fn send<T: DeserializeOwned>(
     endpoints: &Endpoints,
-    request: Ask,
+    request: ApiRequest,
 ) -> Result<T, Error> {
     let request = request.repeatable().retry_rounds(1);
     endpoints.send_for(&request).await

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::client::{HookConnection, cluster_state, send};
 use super::setting_changes::RestrictedSettings;
-use crate::endpoints::{Ask, Endpoints};
+use crate::endpoints::{ApiRequest, Endpoints};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::request::{delete, get, post};
@@ -135,7 +135,12 @@ async fn without_cluster(args: &Args, cause: &str) -> Result<(), Fatal> {
 }
 
 /// Sends a request that changes a node. A node that has disappeared, such as a replaced one, needs no further change.
-async fn change(endpoints: &Endpoints, verb: &str, node: u32, request: Ask) -> Result<(), Fatal> {
+async fn change(
+    endpoints: &Endpoints,
+    verb: &str,
+    node: u32,
+    request: ApiRequest,
+) -> Result<(), Fatal> {
     match send::<IgnoredAny>(endpoints, request).await {
         Err(error) if error.code() != Some("node_not_found") => {
             Err(Fatal::failed(format!("cannot {verb} node {node}: {error}")))

@@ -14,7 +14,7 @@ use hyper::header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
 use serde_json::value::RawValue;
 
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Ask, Cluster};
+use crate::endpoints::{ApiRequest, Cluster};
 use crate::fatal::Fatal;
 use crate::json::{self, Object};
 use crate::output::{OutputFormat, print_bytes};
@@ -72,7 +72,7 @@ pub(super) async fn put(args: PutArgs) -> Result<(), Fatal> {
         &args.content_type
     };
     let path = Query(key_path(&args.key)).with("lease", args.lease.as_ref());
-    let mut request = Ask::new(Method::PUT, path.0).header(CONTENT_TYPE, kind)?;
+    let mut request = ApiRequest::new(Method::PUT, path.0).header(CONTENT_TYPE, kind)?;
     if args.if_absent {
         request = request.header(IF_NONE_MATCH, "*")?;
     }
@@ -249,7 +249,7 @@ pub(super) async fn append_to(args: AppendArgs) -> Result<(), Fatal> {
     let path = format!("/v1/kv/{}/append", encoded(&args.key));
     update(
         &args.key,
-        Ask::new(Method::POST, path).body(tail.clone()),
+        ApiRequest::new(Method::POST, path).body(tail.clone()),
         operation,
         &args.target,
     )
@@ -260,7 +260,7 @@ pub(super) async fn append_to(args: AppendArgs) -> Result<(), Fatal> {
 /// uses the equivalent `operation` of a transaction, if one exists and fits in a request.
 async fn update(
     key: &str,
-    request: Ask,
+    request: ApiRequest,
     operation: Option<TxnOperation<'_>>,
     target: &ClientArgs,
 ) -> Result<(), Fatal> {

@@ -13,7 +13,7 @@ use super::config_push::{self, PushArgs};
 use super::config_read::ConfigReadArgs;
 use super::config_schema;
 use super::request::RecipeArgs;
-use crate::endpoints::Ask;
+use crate::endpoints::ApiRequest;
 use crate::fatal::Fatal;
 use crate::json::checked_value_of;
 use crate::request::{Query, delete, post};
@@ -272,7 +272,7 @@ pub(crate) async fn run(command: Command, target: &RecipeArgs) -> Result<(), Fat
         Command::Delete { path, by } => target.change(delete(by.add(at(&path)).0)).await,
         Command::Rollback { path, version, by } => {
             let path = by.add(at(&path).with("rollback", Some(version)));
-            target.change(Ask::new(Method::POST, path.0)).await
+            target.change(ApiRequest::new(Method::POST, path.0)).await
         }
         Command::Publish { file } => publish(&file, target).await,
         Command::Push(args) => config_push::push(args, target).await,
@@ -295,7 +295,7 @@ pub(super) fn put_value(
     typed: Option<String>,
     file: Option<PathBuf>,
     declared_type: Option<&str>,
-) -> Result<Ask, Fatal> {
+) -> Result<ApiRequest, Fatal> {
     let content_type = declared_type.unwrap_or("text/plain");
     let typed_alone = file.is_none();
     let (value, content_type) = match file {
@@ -311,7 +311,7 @@ pub(super) fn put_value(
         );
     }
     crate::request::check_size("the value", value.len())?;
-    let request = Ask::new(Method::PUT, path.0).body(value);
+    let request = ApiRequest::new(Method::PUT, path.0).body(value);
     Ok(request.header(CONTENT_TYPE, content_type)?)
 }
 

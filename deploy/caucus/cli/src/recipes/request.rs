@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use caucus_http_types::names::NameListing;
 
-use crate::endpoints::{Ask, Cluster};
+use crate::endpoints::{ApiRequest, Cluster};
 use crate::fatal::Fatal;
 use crate::output::OutputFormat;
 use crate::request::{Query, get};
@@ -30,7 +30,7 @@ fn default_output() -> &'static str {
 
 impl RecipeArgs {
     /// Sends one request and prints the response.
-    pub(super) async fn send_and_print(&self, request: Ask) -> Result<(), Fatal> {
+    pub(super) async fn send_and_print(&self, request: ApiRequest) -> Result<(), Fatal> {
         let response = self.cluster.connect()?.send_for_text(&request).await?;
         self.output.print(&response)
     }
@@ -50,13 +50,13 @@ impl RecipeArgs {
     }
 
     /// Sends a write with a unique idempotency key, so that it can be retried safely.
-    pub(super) async fn change(&self, request: Ask) -> Result<(), Fatal> {
+    pub(super) async fn change(&self, request: ApiRequest) -> Result<(), Fatal> {
         let response = self.cluster.client()?.once_for_text(request).await?;
         self.output.print(&response)
     }
 
     /// Like `change`, for a write that must not run twice. It is sent once unless the cluster records its response.
-    pub(super) async fn change_destructively(&self, request: Ask) -> Result<(), Fatal> {
+    pub(super) async fn change_destructively(&self, request: ApiRequest) -> Result<(), Fatal> {
         let client = self.cluster.client()?;
         let request = request.with_replaceable_key();
         let request = client.with_key_if_supported(request).await;

@@ -50,9 +50,9 @@ pub(crate) fn prompt(question: &str, refusal: &str) -> Result<String, Fatal> {
         return Err(Fatal::setup(format!("nothing was changed: {refusal}")));
     }
     write_prompt(&format!("{question} "))?;
-    let mut answer = String::new();
-    stdin().read_line(&mut answer).map_err(Fatal::failed)?;
-    Ok(answer.trim().to_owned())
+    let mut response = String::new();
+    stdin().read_line(&mut response).map_err(Fatal::failed)?;
+    Ok(response.trim().to_owned())
 }
 
 /// Prints a line to standard error. On a terminal, control characters are escaped and the severity is colored.

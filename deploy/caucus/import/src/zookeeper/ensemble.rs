@@ -110,8 +110,8 @@ async fn receive(
     source: &mut Client,
     path: String,
 ) -> Result<Option<(SourceZnode, Vec<String>)>, EnsembleError> {
-    let mut next = async || match with_timeout(source.answer()).await {
-        Ok(reply) => Ok(reply.answer),
+    let mut next = async || match with_timeout(source.respond()).await {
+        Ok(reply) => Ok(reply.response),
         Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
             let why = format!("the znode {} is too large: {error}", shown(&path));
             Err(EnsembleError::Permanent(why))

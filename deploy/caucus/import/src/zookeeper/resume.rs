@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use caucus_api::znode;
-use caucus_cli::endpoints::{Ask, Endpoints};
+use caucus_cli::endpoints::{ApiRequest, Endpoints};
 use caucus_cli::fatal::Fatal;
 use caucus_http_types::kv::Page;
 use caucus_sdk::encoded;
@@ -220,7 +220,7 @@ struct GatewayHeader {
 /// Reads the ID from the header of an etcd response, which requires only read permission on the tree.
 async fn cluster_id(target: &Endpoints, root: &[u8]) -> Result<String, Fatal> {
     let body = json!({ "key": STANDARD.encode(root) }).to_string();
-    let request = Ask::new(Method::POST, "/v3/kv/range".to_owned())
+    let request = ApiRequest::new(Method::POST, "/v3/kv/range".to_owned())
         .body(body)
         .repeatable();
     let response: GatewayResponse = target.send_for(&request).await?;
@@ -231,7 +231,7 @@ async fn list_hashes(target: &Endpoints, root: &[u8]) -> Result<HashMap<Bytes, i
     let first = format!("/v1/kv?prefix={}", encoded(&String::from_utf8_lossy(root)));
     let (mut next, mut found) = (Some(first.clone()), HashMap::new());
     while let Some(path) = next {
-        let page: Page = target.send_for(&Ask::new(Method::GET, path)).await?;
+        let page: Page = target.send_for(&ApiRequest::new(Method::GET, path)).await?;
         for item in page.items {
             let data = match (&item.value64, item.value.get()) {
                 (Some(binary), _) => STANDARD.decode(binary).map_err(Fatal::failed)?,

@@ -208,12 +208,14 @@ fn bar(length: u64, template: &str) -> ProgressBar {
 
 fn confirm(to: &str) -> Result<(), Fatal> {
     stderr::write_prompt(&format!("Write this state as a backup to {to}? [y/N] "))?;
-    let mut answer = String::new();
-    let length = io::stdin().read_line(&mut answer).map_err(Fatal::failed)?;
+    let mut response = String::new();
+    let length = io::stdin()
+        .read_line(&mut response)
+        .map_err(Fatal::failed)?;
     if length == 0 || !io::stdin().is_terminal() {
         stderr::write("\n");
     }
-    match answer.trim().to_ascii_lowercase().as_str() {
+    match response.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ if length == 0 => Err(Fatal::setup(
             "no backup was written, because standard input has no confirmation: add --yes",

@@ -5,7 +5,7 @@ use std::time::Duration;
 use caucus_process::fatal::Fatal;
 use caucus_process::log_queue::STDERR;
 use caucus_process::stdout::print_bytes;
-use caucus_sdk::{Ask, ClientFiles, Endpoints, Identity};
+use caucus_sdk::{ApiRequest, ClientFiles, Endpoints, Identity};
 use caucus_sync::watch;
 use http::Method;
 use tokio::sync::mpsc;
@@ -195,7 +195,7 @@ async fn all_ready(endpoints: &Endpoints) {
         }
     }
     // A node is ready as soon as one group serves, but a script that starts at once may need all of them.
-    let request = Ask::new(Method::GET, "/readyz/linearizable_read".to_owned());
+    let request = ApiRequest::new(Method::GET, "/readyz/linearizable_read".to_owned());
     let all_groups = async {
         for index in 0..endpoints.len() {
             while endpoints.attempt(index, &request).await.is_err() {

@@ -18,7 +18,7 @@ use caucus_backup::{
     BackupOptions, BackupSource, Contents, Created, Destination, Error, ExpiryOptions, Inventory,
     Key, Kind, ScheduledExpiry, SourceError, SourceRequest,
 };
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_frontend::access::{AuthCache, ContentsError};
 use caucus_frontend::http::{BackupSelection, Backups};
 use caucus_http_types::backup::ScheduledBackups;
@@ -150,7 +150,7 @@ impl BackupSchedule {
     /// Creates backups whenever this node is the leader. Runs until the future is dropped.
     pub(super) async fn run(
         mut self,
-        frontend: Frontend,
+        accessor: Accessor,
         roles: &Serving,
         activity: &Arc<Activity>,
     ) {
@@ -158,7 +158,7 @@ impl BackupSchedule {
         self.activity = Some(activity.clone());
         gauge!(INTERVAL).set(self.interval().as_secs_f64());
         counter!(FAILURES).increment(0);
-        let here = LocalCluster(frontend, roles.router.clone(), roles.auth_cache.clone());
+        let here = LocalCluster(accessor, roles.router.clone(), roles.auth_cache.clone());
         tokio::join!(self.check_settings(), self.follow(&here, node));
     }
 
@@ -423,7 +423,7 @@ async fn detached<T: Send + 'static>(
 }
 
 /// This node's cluster as the source of a backup.
-struct LocalCluster(Frontend, Router, AuthCache);
+struct LocalCluster(Accessor, Router, AuthCache);
 
 impl LocalCluster {
     /// Whether the cluster is a follower that serves no keys, for example during its first copy.

@@ -1,7 +1,7 @@
 //! The optional DNS port.
 
 use caucus_dns::Sockets;
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_frontend::access::ClientConnections;
 use caucus_node::Serving;
 use tokio_util::sync::CancellationToken;
@@ -34,8 +34,8 @@ pub(super) async fn serve(
     if let Some(sockets) = port {
         let options = config.dns.options().expect("the section is validated");
         let auth_cache = roles.auth_cache.clone();
-        let frontend = Frontend::new(roles.router.clone(), auth_cache.clone(), None);
-        let server = caucus_dns::serve(sockets, frontend.as_system(), auth_cache, options);
+        let accessor = Accessor::new(roles.router.clone(), auth_cache.clone(), None);
+        let server = caucus_dns::serve(sockets, accessor.as_system(), auth_cache, options);
         shutdown.run_until_cancelled(server).await;
     }
 }

@@ -33,7 +33,7 @@ use std::time::Duration;
 use caucus_activity::Activity;
 use caucus_engine::Engine;
 use caucus_follow::{Follower, FollowerSlot};
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_frontend::access::AuthCache;
 use caucus_frontend::etcd::EtcdOptions;
 use caucus_frontend::http::{HttpOptions, ServingNode};
@@ -244,8 +244,8 @@ async fn back_up(
         let Some(schedule) = schedule else {
             return holds::release_backup_hold(router, activity.settings().node).await;
         };
-        let frontend = Frontend::new(router.clone(), roles.auth_cache.clone(), None);
-        schedule.run(frontend.as_system(), roles, activity).await;
+        let accessor = Accessor::new(router.clone(), roles.auth_cache.clone(), None);
+        schedule.run(accessor.as_system(), roles, activity).await;
     };
     let work = async { tokio::join!(backups, holds::publish_reports(router, activity)) };
     shutdown.run_until_cancelled(work).await;
@@ -344,16 +344,16 @@ async fn serve_clients(
     }
     let log = audit.map(|file| file.start(router.clone()));
     let sampler = tokio::spawn(router.clone().sample_revisions());
-    let frontend = Frontend::new(router, roles.auth_cache.clone(), log.clone());
-    probes.observe_usage(&frontend, activity);
-    frontend.set_activity(activity.clone());
-    _ = frontend.extension::<FollowerSlot>().0.set(follower.clone());
-    let sweeper = tokio::spawn(topics::sweep_periodically(frontend.clone()));
-    let expiry = tokio::spawn(responses::sweep_periodically(frontend.clone()));
+    let accessor = Accessor::new(router, roles.auth_cache.clone(), log.clone());
+    probes.observe_usage(&accessor, activity);
+    accessor.set_activity(activity.clone());
+    _ = accessor.extension::<FollowerSlot>().0.set(follower.clone());
+    let sweeper = tokio::spawn(topics::sweep_periodically(accessor.clone()));
+    let expiry = tokio::spawn(responses::sweep_periodically(accessor.clone()));
     let auth_warning = warn_if_unauthenticated(config.listen.client, roles.auth_cache.clone());
     let auth_warning = tokio::spawn(auth_warning);
     let number = here.node.node();
-    let trees = zookeeper.map(|port| port.start(frontend.clone(), number, shutdown.clone()));
+    let trees = zookeeper.map(|port| port.start(accessor.clone(), number, shutdown.clone()));
     let options = HttpOptions {
         connections_max: config.http.connections_max,
         connections: probes.connections,
@@ -372,7 +372,7 @@ async fn serve_clients(
         },
         ..HttpOptions::default()
     };
-    let api = caucus_frontend::http::start(client_port, frontend, options, here, shutdown.clone());
+    let api = caucus_frontend::http::start(client_port, accessor, options, here, shutdown.clone());
     api.await.expect("the client listener does not panic");
     auth_warning.abort();
     sampler.abort();

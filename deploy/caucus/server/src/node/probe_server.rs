@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_activity::Activity;
 use caucus_engine::Engine;
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_frontend::access::{
     ClientConnections, ClientPort, ConnectionPermit, ConnectionSlot, PortLimiter,
 };
@@ -126,9 +126,9 @@ impl ProbeServer {
     }
 
     /// Adds the usage by quota and by user to the metrics of a started node.
-    pub(super) fn observe_usage(&self, frontend: &Frontend, activity: &Arc<Activity>) {
+    pub(super) fn observe_usage(&self, accessor: &Accessor, activity: &Arc<Activity>) {
         if let Some(node) = self.node.get() {
-            node.quotas.get_or_init(|| QuotaObserver::new(frontend));
+            node.quotas.get_or_init(|| QuotaObserver::new(accessor));
             node.activity.get_or_init(|| Arc::downgrade(activity));
         }
     }

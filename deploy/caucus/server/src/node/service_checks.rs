@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_api::placement::CheckImpairment;
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_frontend::recipes::services::check::{self, CheckHost, ProbeExecutor};
 use caucus_node::{ProbeChannel, Serving};
 use caucus_ring::{GroupId, NodeId};
@@ -60,10 +60,10 @@ pub(super) async fn run(
             Box::pin(async move { executor.serve(request).await })
         });
     }
-    let frontend = Frontend::new(roles.router.clone(), roles.auth_cache.clone(), None);
+    let accessor = Accessor::new(roles.router.clone(), roles.auth_cache.clone(), None);
     let shard = roles.shard.clone();
     let host = Arc::new(CheckingNode { channel, shard });
-    if let Err(error) = tokio::spawn(check::run(frontend, host, shutdown.clone())).await {
+    if let Err(error) = tokio::spawn(check::run(accessor, host, shutdown.clone())).await {
         tracing::warn!(%error, "a background task did not exit cleanly");
     }
 }

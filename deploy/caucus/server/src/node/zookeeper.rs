@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_frontend::access::ClientConnections;
 use caucus_frontend::zookeeper::{KerberosOptions, Options, start};
 use caucus_ring::NodeId;
@@ -74,7 +74,7 @@ impl Port {
     /// Starts a task that serves clients until shutdown.
     pub(super) fn start(
         self,
-        frontend: Frontend,
+        accessor: Accessor,
         node: NodeId,
         shutdown: CancellationToken,
     ) -> JoinHandle<()> {
@@ -84,7 +84,7 @@ impl Port {
         };
         start(
             self.listener,
-            frontend,
+            accessor,
             options,
             &self.connections,
             shutdown,

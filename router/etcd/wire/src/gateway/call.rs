@@ -20,8 +20,8 @@ use tonic::metadata::MetadataMap;
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::answer::{failure, http_status, json_response, line, success};
 use super::messages::{JsonMessageError, JsonMessageReader, refusal, too_large};
+use super::response::{failure, http_status, json_response, line, success};
 use super::{MAX_BODY_BYTES, MAX_MESSAGE_BYTES};
 use crate::codec::framed;
 use crate::json;
@@ -38,7 +38,7 @@ where
 {
     let called = async { call(message(request).await?).await };
     match called.await {
-        Ok(answer) => success(answer.into_inner()).await,
+        Ok(response) => success(response.into_inner()).await,
         Err(status) => failure(&status),
     }
 }
@@ -95,7 +95,7 @@ where
     let requests = requests(first, messages);
     let request = tonic::Request::from_parts(metadata(&head.headers), head.extensions, requests);
     let called = call(request).await;
-    lines(called.map(|answers| answers.map(|answers| answers.take_until(gone)))).await
+    lines(called.map(|responses| responses.map(|responses| responses.take_until(gone)))).await
 }
 
 /// Re-encodes the messages as gRPC frames, the only input from which tonic builds a request stream.
@@ -133,23 +133,23 @@ where
     O: Serialize + Send + 'static,
     S: Stream<Item = Result<O, Status>> + Send + 'static,
 {
-    let answers = match called {
-        Ok(answers) => Box::pin(answers.into_inner()).left_stream(),
+    let responses = match called {
+        Ok(responses) => Box::pin(responses.into_inner()).left_stream(),
         Err(status) => stream::iter([Err(status)]).right_stream(),
     };
-    let mut answers = answers.fuse();
-    let first = answers.next().await;
+    let mut responses = responses.fuse();
+    let first = responses.next().await;
     let status = match &first {
         Some(Err(status)) => http_status(status.code()),
         _ => StatusCode::OK,
     };
-    let answers = stream::iter(first).chain(answers);
-    let lines = stream::unfold(Some(answers), |answers| async {
-        let mut answers = answers?;
-        let answer = answers.next().await?;
-        let goes_on = answer.is_ok();
-        let line = Ok::<Bytes, Infallible>(line(answer));
-        Some((line, goes_on.then_some(answers)))
+    let responses = stream::iter(first).chain(responses);
+    let lines = stream::unfold(Some(responses), |responses| async {
+        let mut responses = responses?;
+        let response = responses.next().await?;
+        let goes_on = response.is_ok();
+        let line = Ok::<Bytes, Infallible>(line(response));
+        Some((line, goes_on.then_some(responses)))
     });
     json_response(status, Body::from_stream(lines))
 }

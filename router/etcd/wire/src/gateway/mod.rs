@@ -26,13 +26,13 @@ use crate::etcdserverpb::maintenance_server::Maintenance;
 use crate::etcdserverpb::watch_server::Watch;
 use crate::v3electionpb::election_server::Election;
 use crate::v3lockpb::lock_server::Lock;
-pub use answer::failure;
-use answer::line;
 use call::{bidirectional, streamed, unary};
+pub use response::failure;
+use response::line;
 
-mod answer;
 mod call;
 mod messages;
+mod response;
 
 /// The maximum size of a protobuf-encoded message, whether it arrives as JSON or over gRPC.
 pub const MAX_MESSAGE_BYTES: usize = MAX_REQUEST_BYTES + MESSAGE_OVERHEAD_BYTES;

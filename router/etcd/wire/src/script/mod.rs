@@ -43,7 +43,7 @@ pub struct TranscriptEntry {
     /// The request, in readable form.
     pub request: String,
     /// The response as JSON, or the error.
-    pub answer: String,
+    pub response: String,
 }
 
 /// A server's responses to a script.
@@ -89,10 +89,10 @@ pub async fn run(channel: Channel, seed: u64) -> Transcript {
     let mut entries = Vec::with_capacity(STEPS);
     for (number, step) in generate::steps(seed).into_iter().enumerate() {
         let request = normal::request(&step);
-        let answer = exchange(&mut client, step, number, &mut revisions).await;
-        let answer = answer.unwrap_or_else(|status| normal::error(&status));
+        let response = exchange(&mut client, step, number, &mut revisions).await;
+        let response = response.unwrap_or_else(|status| normal::error(&status));
         revisions.step_ends();
-        entries.push(TranscriptEntry { request, answer });
+        entries.push(TranscriptEntry { request, response });
     }
     Transcript { seed, entries }
 }
@@ -107,7 +107,7 @@ pub fn compare(left: &Transcript, right: &Transcript) -> Option<Difference> {
             continue;
         }
         let describe = |entry: Option<&TranscriptEntry>| {
-            entry.map_or_else(|| NOTHING.to_owned(), |entry| entry.answer.clone())
+            entry.map_or_else(|| NOTHING.to_owned(), |entry| entry.response.clone())
         };
         return Some(Difference {
             seed: left.seed,
@@ -129,8 +129,10 @@ async fn base(client: &mut KvClient<Channel>) -> i64 {
         key: "k".into(),
         ..RangeRequest::default()
     };
-    let answer = client.range(request).await;
-    let header = answer.ok().and_then(|answer| answer.into_inner().header);
+    let response = client.range(request).await;
+    let header = response
+        .ok()
+        .and_then(|response| response.into_inner().header);
     header.map_or(0, |header| header.revision)
 }
 
@@ -143,36 +145,36 @@ async fn exchange(
     revisions.resolve(&mut step);
     match step {
         ScriptStep::Range(request) => {
-            let answer = client.range(request.clone()).await;
-            let mut answer = answer.map(Response::into_inner)?;
-            let request = reveal_values(client, request, &mut answer).await?;
-            normal::order(&request, &mut answer);
-            Ok(revisions.answer(&answer))
+            let response = client.range(request.clone()).await;
+            let mut response = response.map(Response::into_inner)?;
+            let request = reveal_values(client, request, &mut response).await?;
+            normal::order(&request, &mut response);
+            Ok(revisions.respond(&response))
         }
         ScriptStep::Put(request) => {
-            let answer = client.put(request).await?.into_inner();
-            revisions.made(number, answer.header.as_ref());
-            Ok(revisions.answer(&answer))
+            let response = client.put(request).await?.into_inner();
+            revisions.made(number, response.header.as_ref());
+            Ok(revisions.respond(&response))
         }
         ScriptStep::DeleteRange(request) => {
-            let answer = client.delete_range(request).await?.into_inner();
-            if answer.deleted > 0 {
-                revisions.made(number, answer.header.as_ref());
+            let response = client.delete_range(request).await?.into_inner();
+            if response.deleted > 0 {
+                revisions.made(number, response.header.as_ref());
             }
-            Ok(revisions.answer(&answer))
+            Ok(revisions.respond(&response))
         }
         ScriptStep::Txn(request) => {
-            let answer = client.txn(request.clone()).await;
-            let mut answer = answer.map(Response::into_inner)?;
-            if normal::wrote(&answer) {
-                revisions.made(number, answer.header.as_ref());
+            let response = client.txn(request.clone()).await;
+            let mut response = response.map(Response::into_inner)?;
+            if normal::wrote(&response) {
+                revisions.made(number, response.header.as_ref());
             }
-            normal::order_txn(&request, &mut answer);
-            Ok(revisions.answer(&answer))
+            normal::order_txn(&request, &mut response);
+            Ok(revisions.respond(&response))
         }
         ScriptStep::Compact(request) => {
-            let answer = client.compact(request).await?.into_inner();
-            Ok(revisions.answer(&answer))
+            let response = client.compact(request).await?.into_inner();
+            Ok(revisions.respond(&response))
         }
     }
 }
@@ -182,9 +184,9 @@ async fn exchange(
 async fn reveal_values(
     client: &mut KvClient<Channel>,
     mut request: RangeRequest,
-    answer: &mut RangeResponse,
+    response: &mut RangeResponse,
 ) -> Result<RangeRequest, Status> {
-    let omits = request.keys_only && answer.kvs.iter().all(|pair| pair.value.is_empty());
+    let omits = request.keys_only && response.kvs.iter().all(|pair| pair.value.is_empty());
     if omits && request.sort_target == SortTarget::Value as i32 {
         request.keys_only = false;
         let all = RangeRequest {
@@ -192,7 +194,7 @@ async fn reveal_values(
             ..request.clone()
         };
         let all = client.range(all).await?.into_inner().kvs;
-        for pair in &mut answer.kvs {
+        for pair in &mut response.kvs {
             let full = all.iter().find(|full| full.key == pair.key);
             pair.value = full.map(|full| full.value.clone()).unwrap_or_default();
         }
@@ -213,13 +215,13 @@ mod tests {
 
     #[test]
     fn the_first_difference_is_found() {
-        let transcript = |answers: &[&str]| Transcript {
+        let transcript = |responses: &[&str]| Transcript {
             seed: 3,
-            entries: answers
+            entries: responses
                 .iter()
-                .map(|answer| TranscriptEntry {
+                .map(|response| TranscriptEntry {
                     request: "get".to_owned(),
-                    answer: (*answer).to_owned(),
+                    response: (*response).to_owned(),
                 })
                 .collect(),
         };

@@ -108,8 +108,8 @@ impl Revisions {
     }
 
     /// Returns a response in readable form.
-    pub(super) fn answer(&self, answer: &impl Serialize) -> String {
-        readable(answer, &|name, revision| match name {
+    pub(super) fn respond(&self, response: &impl Serialize) -> String {
+        readable(response, &|name, revision| match name {
             // A server's revision may be ahead of the last write without any visible change.
             "revision" => self.at(revision),
             _ => self.exactly(revision),
@@ -193,29 +193,29 @@ fn rename(value: &mut Value, name: &dyn Fn(&str, i64) -> String) {
 }
 
 /// Whether a transaction created a revision.
-pub(super) fn wrote(answer: &TxnResponse) -> bool {
-    let mut responses = answer.responses.iter();
+pub(super) fn wrote(response: &TxnResponse) -> bool {
+    let mut responses = response.responses.iter();
     responses.any(|operation| match &operation.response {
         Some(Response::ResponsePut(_)) => true,
-        Some(Response::ResponseDeleteRange(answer)) => answer.deleted > 0,
-        Some(Response::ResponseTxn(answer)) => wrote(answer),
+        Some(Response::ResponseDeleteRange(response)) => response.deleted > 0,
+        Some(Response::ResponseTxn(response)) => wrote(response),
         _ => false,
     })
 }
 
 /// Normalises the order of the range responses in a transaction.
-pub(super) fn order_txn(request: &TxnRequest, answer: &mut TxnResponse) {
-    let operations = match answer.succeeded {
+pub(super) fn order_txn(request: &TxnRequest, response: &mut TxnResponse) {
+    let operations = match response.succeeded {
         true => &request.success,
         false => &request.failure,
     };
-    for (RequestOp { request }, operation) in operations.iter().zip(&mut answer.responses) {
+    for (RequestOp { request }, operation) in operations.iter().zip(&mut response.responses) {
         match (request, &mut operation.response) {
-            (Some(Request::RequestRange(request)), Some(Response::ResponseRange(answer))) => {
-                order(request, answer);
+            (Some(Request::RequestRange(request)), Some(Response::ResponseRange(response))) => {
+                order(request, response);
             }
-            (Some(Request::RequestTxn(request)), Some(Response::ResponseTxn(answer))) => {
-                order_txn(request, answer);
+            (Some(Request::RequestTxn(request)), Some(Response::ResponseTxn(response))) => {
+                order_txn(request, response);
             }
             _ => {}
         }
@@ -224,7 +224,7 @@ pub(super) fn order_txn(request: &TxnRequest, answer: &mut TxnResponse) {
 
 /// Sorts ties by key, because their order is undefined. If a limit truncates the last tie, its members are undefined
 /// too, so only their count is kept.
-pub(super) fn order(request: &RangeRequest, answer: &mut RangeResponse) {
+pub(super) fn order(request: &RangeRequest, response: &mut RangeResponse) {
     let Ok(target) = SortTarget::try_from(request.sort_target) else {
         return;
     };
@@ -234,19 +234,19 @@ pub(super) fn order(request: &RangeRequest, answer: &mut RangeResponse) {
     // The values that a range in a transaction omits cannot be read afterwards, so its ties are unknown.
     let hidden = request.keys_only && target == SortTarget::Value;
     let equal = |a: &KeyValue, b: &KeyValue| hidden || by(target, a, b) == Ordering::Equal;
-    let mut ordered = Vec::with_capacity(answer.kvs.len());
-    let groups: Vec<&[KeyValue]> = answer.kvs.chunk_by(equal).collect();
+    let mut ordered = Vec::with_capacity(response.kvs.len());
+    let groups: Vec<&[KeyValue]> = response.kvs.chunk_by(equal).collect();
     for (number, group) in groups.iter().enumerate() {
         let mut group = group.to_vec();
         group.sort_by(|a, b| a.key.cmp(&b.key));
-        if answer.more && number + 1 == groups.len() {
+        if response.more && number + 1 == groups.len() {
             for pair in &mut group {
                 *pair = anonymous(target, pair);
             }
         }
         ordered.extend(group);
     }
-    answer.kvs = ordered;
+    response.kvs = ordered;
 }
 
 fn by(target: SortTarget, a: &KeyValue, b: &KeyValue) -> Ordering {

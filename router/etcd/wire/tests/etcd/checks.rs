@@ -312,13 +312,13 @@ async fn etcd_returns_the_same_errors() {
     };
     let mut client = KvClient::new(etcd.channel());
     for case in cases() {
-        let answer = match case.request {
+        let response = match case.request {
             Request::RequestRange(request) => client.range(request).await.map(drop),
             Request::RequestPut(request) => client.put(request).await.map(drop),
             Request::RequestDeleteRange(request) => client.delete_range(request).await.map(drop),
             Request::RequestTxn(request) => client.txn(request).await.map(drop),
         };
-        let error = answer
+        let error = response
             .err()
             .map(|status| (status.code(), status.message().to_owned()));
         let expected = case.error.map(Status::from);

@@ -258,9 +258,9 @@ async fn post(etcd: &Etcd, path: &str, request: &impl Serialize) -> (u16, Value)
         .body(Full::<bytes::Bytes>::from(text))
         .expect("a request");
     let client = Client::builder(TokioExecutor::new()).build_http();
-    let answer = client.request(request).await.expect("the request succeeds");
-    let status = answer.status().as_u16();
-    let body = answer.collect().await.expect("a body").to_bytes();
+    let response = client.request(request).await.expect("the request succeeds");
+    let status = response.status().as_u16();
+    let body = response.collect().await.expect("a body").to_bytes();
     (status, serde_json::from_slice(&body).expect("JSON"))
 }
 
@@ -330,45 +330,45 @@ async fn etcd_lease_responses_match_expectations() {
             ttl: requested_ttl,
             id: 0,
         };
-        let answer = leases.lease_grant(request).await.expect("a lease");
-        assert_eq!(answer.get_ref().ttl, granted, "{requested_ttl}");
+        let response = leases.lease_grant(request).await.expect("a lease");
+        assert_eq!(response.get_ref().ttl, granted, "{requested_ttl}");
         assert!(granted > 2 || granted == check::MIN_LEASE_TTL_S);
     }
     for id in [LEASE, -LEASE] {
         let request = pb::LeaseGrantRequest { ttl: 60, id };
-        let answer = leases.lease_grant(request).await.expect("a lease");
-        assert_eq!(answer.get_ref().id, id);
+        let response = leases.lease_grant(request).await.expect("a lease");
+        assert_eq!(response.get_ref().id, id);
     }
     let request = pb::LeaseTimeToLiveRequest {
         id: NO_LEASE,
         keys: true,
     };
-    let answer = leases
+    let response = leases
         .lease_time_to_live(request)
         .await
         .expect("the request succeeds");
-    let answer = answer.into_inner();
+    let response = response.into_inner();
     assert_eq!(
-        (answer.id, answer.ttl, answer.granted_ttl),
+        (response.id, response.ttl, response.granted_ttl),
         (NO_LEASE, -1, 0)
     );
 
     let requests = [NO_LEASE, LEASE, 0].map(|id| pb::LeaseKeepAliveRequest { id });
-    let answers = leases
+    let responses = leases
         .lease_keep_alive(futures::stream::iter(requests))
         .await;
-    let mut answers = answers.expect("answers").into_inner();
+    let mut responses = responses.expect("answers").into_inner();
     // A missing lease is not an error, and the response stream ends with the request stream.
     for expected in [(NO_LEASE, 0), (LEASE, 60), (0, 0)] {
-        let answer = answers
+        let response = responses
             .message()
             .await
             .expect("the stream has no error")
             .expect("the stream has another response");
-        assert_eq!((answer.id, answer.ttl), expected);
+        assert_eq!((response.id, response.ttl), expected);
     }
     assert_eq!(
-        answers.message().await.expect("the stream ends cleanly"),
+        responses.message().await.expect("the stream ends cleanly"),
         None
     );
 }
@@ -392,8 +392,8 @@ async fn etcd_derives_lock_and_election_keys_from_the_lease() {
                 name: name.clone().into(),
                 lease: id,
             };
-            let answer = locks.lock(request).await.expect("a lock").into_inner();
-            assert_eq!(answer.key, format!("{name}{key}"));
+            let response = locks.lock(request).await.expect("a lock").into_inner();
+            assert_eq!(response.key, format!("{name}{key}"));
         }
         // A leader that campaigns again stays the leader, with the new value.
         let mut revisions = Vec::new();
@@ -404,8 +404,8 @@ async fn etcd_derives_lock_and_election_keys_from_the_lease() {
                 lease: id,
                 value: value.into(),
             };
-            let answer = elections.campaign(request).await.expect("leadership");
-            let leader = answer.into_inner().leader.expect("a leader");
+            let response = elections.campaign(request).await.expect("leadership");
+            let leader = response.into_inner().leader.expect("a leader");
             assert_eq!(
                 (leader.key, leader.lease),
                 (format!("{name}{key}").into(), id)
@@ -413,8 +413,8 @@ async fn etcd_derives_lock_and_election_keys_from_the_lease() {
             assert_eq!(leader.name, name);
             revisions.push(leader.rev);
             let request = election::LeaderRequest { name: name.into() };
-            let answer = elections.leader(request).await.expect("a leader");
-            let kv = answer.into_inner().kv.expect("a value");
+            let response = elections.leader(request).await.expect("a leader");
+            let kv = response.into_inner().kv.expect("a value");
             assert_eq!((kv.value, kv.create_revision), (value.into(), leader.rev));
         }
         assert_eq!(revisions[0], revisions[1]);
@@ -424,19 +424,19 @@ async fn etcd_derives_lock_and_election_keys_from_the_lease() {
         name: "l".into(),
         lease: 0,
     };
-    let answer = locks.lock(request).await.expect("a lock").into_inner();
-    let id = std::str::from_utf8(&answer.key[2..]).expect("text");
+    let response = locks.lock(request).await.expect("a lock").into_inner();
+    let id = std::str::from_utf8(&response.key[2..]).expect("text");
     let id = i64::from_str_radix(id, 16).expect("a lease");
     let request = pb::LeaseTimeToLiveRequest { id, keys: true };
-    let answer = leases
+    let response = leases
         .lease_time_to_live(request)
         .await
         .expect("the request succeeds");
-    assert_eq!(answer.get_ref().granted_ttl, check::SESSION_TTL_S);
-    assert_eq!(answer.get_ref().keys, [answer_key(&answer)]);
+    assert_eq!(response.get_ref().granted_ttl, check::SESSION_TTL_S);
+    assert_eq!(response.get_ref().keys, [respond_key(&response)]);
 
-    fn answer_key(answer: &tonic::Response<pb::LeaseTimeToLiveResponse>) -> bytes::Bytes {
-        format!("l/{:x}", answer.get_ref().id).into()
+    fn respond_key(response: &tonic::Response<pb::LeaseTimeToLiveResponse>) -> bytes::Bytes {
+        format!("l/{:x}", response.get_ref().id).into()
     }
 }
 
@@ -503,8 +503,8 @@ async fn etcd_proclaims_with_any_lease() {
         lease: 1,
         value: "v".into(),
     };
-    let answer = elections.campaign(request).await.expect("leadership");
-    let leader = answer.into_inner().leader.expect("a leader");
+    let response = elections.campaign(request).await.expect("leadership");
+    let leader = response.into_inner().leader.expect("a leader");
     let with = |lease| {
         proclaim(Some(LeaderKey {
             lease,
@@ -521,8 +521,8 @@ async fn etcd_proclaims_with_any_lease() {
     for lease in [2, 1, 0] {
         with(lease).over_grpc(&etcd).await.expect("proclaimed");
         let request = election::LeaderRequest { name: "e".into() };
-        let answer = elections.leader(request).await.expect("a leader");
-        let now = answer.into_inner().kv.expect("a value").lease;
+        let response = elections.leader(request).await.expect("a leader");
+        let now = response.into_inner().kv.expect("a value").lease;
         assert!(now == lease || (lease == 0 && now > 2), "{lease} {now}");
     }
     // `Resign` ignores the lease, so a missing one still identifies the leader's key.

@@ -255,10 +255,10 @@ async fn malformed_requests_get_a_json_error() {
         r#"{"key": 5}"#,
         r#"{"key": "YQ==", "limit": "x"}"#,
     ] {
-        let answer = gateway_client
+        let response = gateway_client
             .exchange(&address, Method::POST, "/v3/kv/range", body)
             .await;
-        let (status, kind, text) = answer;
+        let (status, kind, text) = response;
         assert_eq!(
             (status.as_u16(), kind.as_str()),
             (400, "application/json"),

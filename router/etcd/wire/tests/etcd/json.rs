@@ -15,7 +15,7 @@ fn parse<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
 
 #[test]
 fn names_numbers_and_bytes() {
-    let answer = RangeResponse {
+    let response = RangeResponse {
         header: Some(ResponseHeader {
             cluster_id: u64::MAX,
             member_id: 1,
@@ -36,8 +36,8 @@ fn names_numbers_and_bytes() {
         "kvs": [{"key": "//4=", "create_revision": "3", "version": "1"}],
         "count": "1",
     });
-    assert_eq!(serde_json::to_value(&answer).expect("JSON"), expected);
-    assert_eq!(parse::<RangeResponse>(expected), answer);
+    assert_eq!(serde_json::to_value(&response).expect("JSON"), expected);
+    assert_eq!(parse::<RangeResponse>(expected), response);
 }
 
 #[test]

@@ -42,11 +42,13 @@ fn covers_much(transcripts: &[script::Transcript]) {
             .iter()
             .flat_map(|transcript| &transcript.entries)
     };
-    let answers = || entries().map(|entry| &entry.answer);
-    let good = answers().filter(|answer| answer.starts_with('{')).count();
+    let responses = || entries().map(|entry| &entry.response);
+    let good = responses()
+        .filter(|response| response.starts_with('{'))
+        .count();
     let steps = entries().count();
     assert!(good * 3 > steps * 2, "only {good} successful responses");
-    let seen = answers().filter(|answer| answer.contains("kvs"));
+    let seen = responses().filter(|response| response.contains("kvs"));
     assert!(seen.count() * 6 > steps, "too few reads return keys");
     for part in [
         "prev_kv",
@@ -64,9 +66,12 @@ fn covers_much(transcripts: &[script::Transcript]) {
         "duplicate key",
         "too many operations",
     ] {
-        assert!(answers().any(|answer| answer.contains(part)), "{part}");
+        assert!(
+            responses().any(|response| response.contains(part)),
+            "{part}"
+        );
     }
-    let strange = answers().find(|answer| answer.contains("not written by any step"));
+    let strange = responses().find(|response| response.contains("not written by any step"));
     assert_eq!(strange, None);
 }
 

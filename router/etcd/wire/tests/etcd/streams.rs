@@ -85,10 +85,10 @@ async fn post(address: &str, path: &str, body: Body) -> GatewayLineReader {
     let client: Client<HttpConnector, Body> = Client::builder(TokioExecutor::new()).build_http();
     let request = http::Request::post(format!("http://{address}{path}")).body(body);
     let pending_response = client.request(request.expect("a request"));
-    let answer = timeout(TEST_TIMEOUT, pending_response)
+    let response = timeout(TEST_TIMEOUT, pending_response)
         .await
         .expect("timed out waiting for the response headers");
-    let (head, body) = answer.expect("a head").into_parts();
+    let (head, body) = response.expect("a head").into_parts();
     assert_eq!(head.headers["content-type"], "application/json");
     GatewayLineReader {
         status: head.status.as_u16(),
@@ -182,23 +182,23 @@ async fn responses_arrive_while_the_body_is_open() {
     let mut gateway = StreamingGateway::start().await;
     let (sender, body) = open_body();
     send(&sender, CREATE);
-    let mut answer = gateway.post("/v3/watch", body).await;
-    assert_eq!(answer.status, 200);
-    assert_eq!(answer.line().await, created(1));
+    let mut response = gateway.post("/v3/watch", body).await;
+    assert_eq!(response.status, 200);
+    assert_eq!(response.line().await, created(1));
     send(&sender, r#"{"create_request": {"watch"#);
     send(&sender, r#"_id": "2"}}"#);
-    assert_eq!(answer.line().await, created(2));
+    assert_eq!(response.line().await, created(2));
     send(
         &sender,
         r#" {"cancelRequest": {"watchId": "2"}} {"progress_request": {}}"#,
     );
     let cancelled = json!({"result": {"watch_id": "2", "canceled": true}});
-    assert_eq!(answer.line().await, Some(cancelled));
+    assert_eq!(response.line().await, Some(cancelled));
     let progress = json!({"result": {"watch_id": "-1"}});
-    assert_eq!(answer.line().await, Some(progress));
+    assert_eq!(response.line().await, Some(progress));
     drop(sender);
-    assert_eq!(answer.line().await, event());
-    drop(answer);
+    assert_eq!(response.line().await, event());
+    drop(response);
     gateway.sees(FakeWatchEvent::Dropped).await;
 }
 
@@ -208,15 +208,15 @@ async fn one_body_holds_several_messages() {
     let two = r#"{"create_request": {"watch_id": 2, "x": "}\"{\\"}}"#;
     for between in ["", "\n", " \r\n\t"] {
         let body = format!("{between}{CREATE}{between}{two}{between}");
-        let mut answer = gateway.post("/v3/watch", body).await;
-        assert_eq!(answer.line().await, created(1), "{between:?}");
-        assert_eq!(answer.line().await, created(2), "{between:?}");
-        assert_eq!(answer.line().await, event(), "{between:?}");
+        let mut response = gateway.post("/v3/watch", body).await;
+        assert_eq!(response.line().await, created(1), "{between:?}");
+        assert_eq!(response.line().await, created(2), "{between:?}");
+        assert_eq!(response.line().await, event(), "{between:?}");
     }
     let nothing = json!({"result": {"cancel_reason": "nothing"}});
     for body in ["{}", "null", "null null", "{}null{}"] {
-        let mut answer = gateway.post("/v3/watch", body).await;
-        assert_eq!(answer.line().await, Some(nothing.clone()), "{body}");
+        let mut response = gateway.post("/v3/watch", body).await;
+        assert_eq!(response.line().await, Some(nothing.clone()), "{body}");
     }
 }
 
@@ -229,26 +229,26 @@ async fn body_may_be_split_at_any_byte() {
         send(&sender, vec![byte]);
     }
     drop(sender);
-    let mut answer = gateway.post("/v3/watch", body).await;
-    assert_eq!(answer.line().await, created(1));
-    assert!(answer.line().await.is_some());
-    assert_eq!(answer.line().await, created(3));
-    assert_eq!(answer.line().await, event());
+    let mut response = gateway.post("/v3/watch", body).await;
+    assert_eq!(response.line().await, created(1));
+    assert!(response.line().await.is_some());
+    assert_eq!(response.line().await, created(3));
+    assert_eq!(response.line().await, event());
 }
 
 #[tokio::test]
 async fn keepalives_end_with_their_body() {
     let gateway = StreamingGateway::start().await;
     let body = r#"{"ID": "1"}{"ID": 2}"#;
-    let mut answer = gateway.post("/v3/lease/keepalive", body).await;
-    assert_eq!(answer.status, 200);
+    let mut response = gateway.post("/v3/lease/keepalive", body).await;
+    assert_eq!(response.status, 200);
     let first = json!({"result": {"ID": "1", "TTL": "60"}});
-    assert_eq!(answer.line().await, Some(first));
+    assert_eq!(response.line().await, Some(first));
     let second = json!({"result": {"ID": "2", "TTL": "60"}});
-    assert_eq!(answer.line().await, Some(second));
-    assert_eq!(answer.line().await, None);
-    let mut answer = gateway.post("/v3/lease/keepalive", "").await;
-    assert_eq!((answer.status, answer.line().await), (200, None));
+    assert_eq!(response.line().await, Some(second));
+    assert_eq!(response.line().await, None);
+    let mut response = gateway.post("/v3/lease/keepalive", "").await;
+    assert_eq!((response.status, response.line().await), (200, None));
 }
 
 #[tokio::test]
@@ -257,27 +257,27 @@ async fn an_error_is_the_last_line() {
     let refused = format!(r#"{{"cancel_request": {{"watch_id": {REFUSED}}}}}"#);
     let error = error_line(14, 503, "refused", "Service Unavailable");
     let body = format!("{CREATE}{refused}{CREATE}");
-    let mut answer = gateway.post("/v3/watch", body).await;
-    assert_eq!(answer.status, 200);
-    assert_eq!(answer.line().await, created(1));
-    assert_eq!(answer.line().await, Some(error.clone()));
-    assert_eq!(answer.line().await, None);
+    let mut response = gateway.post("/v3/watch", body).await;
+    assert_eq!(response.status, 200);
+    assert_eq!(response.line().await, created(1));
+    assert_eq!(response.line().await, Some(error.clone()));
+    assert_eq!(response.line().await, None);
     gateway.sees(FakeWatchEvent::Dropped).await;
     // An error on the first line also sets the HTTP status.
-    let mut answer = gateway.post("/v3/watch", refused).await;
-    assert_eq!(answer.status, 503);
-    assert_eq!(answer.lines(2).await, [error]);
+    let mut response = gateway.post("/v3/watch", refused).await;
+    assert_eq!(response.status, 503);
+    assert_eq!(response.lines(2).await, [error]);
 
     let gone = error_line(14, 503, "gone", "Service Unavailable");
     let observe = "/v3/election/observe";
-    let mut answer = gateway.post(observe, r#"{"name": "YQ=="}"#).await;
-    assert_eq!(answer.status, 200);
+    let mut response = gateway.post(observe, r#"{"name": "YQ=="}"#).await;
+    assert_eq!(response.status, 200);
     let leader = json!({"result": {}});
     let expected = [leader.clone(), leader, gone.clone()];
-    assert_eq!(answer.lines(4).await, expected);
-    let mut answer = gateway.post(observe, "{}").await;
-    assert_eq!(answer.status, 503);
-    assert_eq!(answer.lines(2).await, [gone]);
+    assert_eq!(response.lines(4).await, expected);
+    let mut response = gateway.post(observe, "{}").await;
+    assert_eq!(response.status, 503);
+    assert_eq!(response.lines(2).await, [gone]);
 }
 
 #[tokio::test]
@@ -295,13 +295,13 @@ async fn oversized_message_ends_the_stream() {
         (large_create(MAX_REQUEST_BYTES / 2 * 3), found),
         (cut, endless),
     ] {
-        let mut answer = gateway.post("/v3/watch", large.clone()).await;
-        assert_eq!(answer.status, 429);
-        assert_eq!(answer.lines(2).await, std::slice::from_ref(&error));
-        let mut answer = gateway.post("/v3/watch", format!("{CREATE}{large}")).await;
-        assert_eq!(answer.status, 200);
-        assert_eq!(answer.line().await, created(1));
-        assert_eq!(answer.lines(2).await, [error]);
+        let mut response = gateway.post("/v3/watch", large.clone()).await;
+        assert_eq!(response.status, 429);
+        assert_eq!(response.lines(2).await, std::slice::from_ref(&error));
+        let mut response = gateway.post("/v3/watch", format!("{CREATE}{large}")).await;
+        assert_eq!(response.status, 200);
+        assert_eq!(response.line().await, created(1));
+        assert_eq!(response.lines(2).await, [error]);
     }
 }
 
@@ -312,17 +312,17 @@ async fn malformed_message_fails_the_call_if_first_and_otherwise_ends_the_reques
         // The error is returned immediately, before the body ends.
         let (sender, body) = open_body();
         send(&sender, bad);
-        let mut answer = gateway.post("/v3/watch", body).await;
-        assert_eq!(answer.status, 500, "{bad}");
-        let error = answer.line().await.expect("an error");
+        let mut response = gateway.post("/v3/watch", body).await;
+        assert_eq!(response.status, 500, "{bad}");
+        let error = response.line().await.expect("an error");
         assert_eq!(error["code"], 2, "{bad}");
         assert_eq!(error["error"], error["message"], "{bad}");
 
         let (sender, body) = open_body();
         send(&sender, format!("{CREATE}{bad}{CREATE}"));
-        let mut answer = gateway.post("/v3/watch", body).await;
-        assert_eq!(answer.line().await, created(1), "{bad}");
-        assert_eq!(answer.line().await, event(), "{bad}");
+        let mut response = gateway.post("/v3/watch", body).await;
+        assert_eq!(response.line().await, created(1), "{bad}");
+        assert_eq!(response.line().await, event(), "{bad}");
     }
 }
 

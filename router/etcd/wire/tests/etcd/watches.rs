@@ -22,7 +22,7 @@ const COMPACTED: i64 = 4;
 struct WatchCase {
     what: &'static str,
     requests: Vec<RequestUnion>,
-    answers: Vec<WatchResponse>,
+    responses: Vec<WatchResponse>,
 }
 
 fn on(key: &'static str, range_end: &'static str) -> WatchCreateRequest {
@@ -99,11 +99,15 @@ fn compacted() -> WatchResponse {
     }
 }
 
-fn case(what: &'static str, requests: Vec<RequestUnion>, answers: Vec<WatchResponse>) -> WatchCase {
+fn case(
+    what: &'static str,
+    requests: Vec<RequestUnion>,
+    responses: Vec<WatchResponse>,
+) -> WatchCase {
     WatchCase {
         what,
         requests,
-        answers,
+        responses,
     }
 }
 
@@ -217,20 +221,20 @@ async fn watch(etcd: &Etcd, requests: Vec<RequestUnion>, ended: bool) -> Streami
     });
     let requests = stream::iter(requests.collect::<Vec<_>>());
     let mut client = WatchClient::new(etcd.channel());
-    let answers = if ended {
+    let responses = if ended {
         client.watch(requests).await
     } else {
         client.watch(requests.chain(stream::pending())).await
     };
-    answers.expect("a stream").into_inner()
+    responses.expect("a stream").into_inner()
 }
 
-async fn next(answers: &mut Streaming<WatchResponse>, what: &str) -> WatchResponse {
-    let answer = timeout(TEST_TIMEOUT, answers.message()).await;
-    let answer = answer.unwrap_or_else(|_| panic!("{what}: no response"));
-    let mut answer = answer.expect(what).expect(what);
-    assert!(answer.header.take().is_some(), "{what}");
-    answer
+async fn next(responses: &mut Streaming<WatchResponse>, what: &str) -> WatchResponse {
+    let response = timeout(TEST_TIMEOUT, responses.message()).await;
+    let response = response.unwrap_or_else(|_| panic!("{what}: no response"));
+    let mut response = response.expect(what).expect(what);
+    assert!(response.header.take().is_some(), "{what}");
+    response
 }
 
 async fn put(etcd: &Etcd, key: &'static str) {
@@ -250,9 +254,9 @@ fn validation_rejects_the_same_empty_ranges() {
             RequestUnion::CancelRequest(_) | RequestUnion::ProgressRequest(_) => None,
         });
         let refusals = case
-            .answers
+            .responses
             .iter()
-            .filter(|answer| answer.cancel_reason == CancelReason::EmptyRange.to_string());
+            .filter(|response| response.cancel_reason == CancelReason::EmptyRange.to_string());
         assert_eq!(checked.count(), refusals.count(), "{}", case.what);
     }
 }
@@ -272,10 +276,10 @@ async fn etcd_watch_responses_match_expectations() {
     let compacted = KvClient::new(etcd.channel()).compact(request).await;
     compacted.expect("a compaction");
     for case in cases() {
-        let mut answers = watch(&etcd, case.requests, false).await;
-        for expected in case.answers {
+        let mut responses = watch(&etcd, case.requests, false).await;
+        for expected in case.responses {
             assert_eq!(
-                next(&mut answers, case.what).await,
+                next(&mut responses, case.what).await,
                 expected,
                 "{}",
                 case.what
@@ -289,8 +293,8 @@ async fn watch_outlives_its_request_stream() {
     let Some(etcd) = Etcd::start().await else {
         return;
     };
-    let mut answers = watch(&etcd, vec![range("a", "")], true).await;
-    assert_eq!(next(&mut answers, "created").await, created(0));
+    let mut responses = watch(&etcd, vec![range("a", "")], true).await;
+    assert_eq!(next(&mut responses, "created").await, created(0));
     put(&etcd, "a").await;
-    assert_eq!(next(&mut answers, "an event").await.events.len(), 1);
+    assert_eq!(next(&mut responses, "an event").await.events.len(), 1);
 }

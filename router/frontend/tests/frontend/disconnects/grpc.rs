@@ -11,7 +11,7 @@ use caucus_etcd_wire::etcdserverpb::watch_request::RequestUnion;
 use caucus_etcd_wire::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use caucus_etcd_wire::v3electionpb::{CampaignRequest, LeaderRequest};
 use caucus_etcd_wire::v3lockpb::LockRequest;
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_http::Server;
 use caucus_tls::Stream;
 use http::Request;
@@ -58,15 +58,15 @@ pub(crate) fn call(method: &str, message: &impl Message) -> Request<Full<Bytes>>
 }
 
 /// Waits until the queue has this number of entries and of leases, and with `is_idle` until no request or watch is open.
-async fn await_state(frontend: &Frontend, gauges: &ResourceGauges, entries: usize, is_idle: bool) {
+async fn await_state(accessor: &Accessor, gauges: &ResourceGauges, entries: usize, is_idle: bool) {
     let end = Instant::now() + LIMIT;
     loop {
         let txn = TxnBuilder::new().range(RangeRead {
             span: Some(below(&Bytes::from(format!("{QUEUE}/")))),
             ..RangeRead::default()
         });
-        let mut done = frontend.execute(txn, None, end + LIMIT).await.unwrap();
-        let leases = frontend.leases(end + LIMIT).await.unwrap().len();
+        let mut done = accessor.execute(txn, None, end + LIMIT).await.unwrap();
+        let leases = accessor.leases(end + LIMIT).await.unwrap().len();
         sleep(Duration::from_millis(10)).await;
         let (keys, raised) = (done.ranged(0).items.len(), gauges.raised());
         if [keys, leases] == [entries; 2] && (!is_idle || raised.is_empty()) {
@@ -86,7 +86,7 @@ async fn reset_grpc_streams_leave_nothing() {
     let node = InProcessNode::start(&gauges).await;
     // Simulated time would pass while bytes are in transit.
     tokio::time::resume();
-    let mut client = connect(server(&node.frontend)).await;
+    let mut client = connect(server(&node.accessor)).await;
     let lock = LockRequest {
         name: QUEUE.into(),
         lease: 0,
@@ -108,7 +108,7 @@ async fn reset_grpc_streams_leave_nothing() {
         let mut stream = client.send_request(request).await.unwrap().into_body();
         assert!(stream.frame().await.unwrap().unwrap().is_data());
         drop(stream);
-        await_state(&node.frontend, &gauges, 1, true).await;
+        await_state(&node.accessor, &gauges, 1, true).await;
     }
 
     let campaign = CampaignRequest {
@@ -121,9 +121,9 @@ async fn reset_grpc_streams_leave_nothing() {
     ] {
         tokio::select! {
             response = client.send_request(request) => panic!("the call did not wait: {response:?}"),
-            () = await_state(&node.frontend, &gauges, 2, false) => {}
+            () = await_state(&node.accessor, &gauges, 2, false) => {}
         }
-        await_state(&node.frontend, &gauges, 1, true).await;
+        await_state(&node.accessor, &gauges, 1, true).await;
     }
     assert!(!client.is_closed());
 }

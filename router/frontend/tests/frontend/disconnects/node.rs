@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use caucus_cancellation::{CancellationChecker, ResourceGauges, SETTLE};
 use caucus_engine::memory::MemoryEngine;
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_node::{NodeParts, RunningNode, Serving};
 use caucus_peer::{Listener, Net, Socket};
 use futures::future::{BoxFuture, pending, ready};
@@ -21,7 +21,7 @@ use crate::assembly::{ADDRESS, hooks, is_active, settings};
 const START_LIMIT: Duration = Duration::from_secs(60);
 
 pub(crate) struct InProcessNode {
-    pub(crate) frontend: Frontend,
+    pub(crate) accessor: Accessor,
     pub(super) checker: CancellationChecker,
     /// Connects to the node as a peer.
     pub(crate) net: Arc<dyn Net>,
@@ -56,7 +56,7 @@ impl InProcessNode {
         sleep(Duration::from_secs(5)).await;
         let nodes = vec![(node.host().clone(), Handle::current())];
         InProcessNode {
-            frontend: Frontend::new(router.clone(), serving.auth_cache.clone(), None),
+            accessor: Accessor::new(router.clone(), serving.auth_cache.clone(), None),
             checker: CancellationChecker::new(router, nodes, gauges.clone()),
             net,
             running: (node, serving),

@@ -13,7 +13,7 @@ use caucus_api::limits::TXN_KEYS_MAX;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
 use caucus_cancellation::{CancellationTrial, ResourceGauges, TrialError, TrialResult};
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_http::Server;
 use futures::FutureExt as _;
 use tokio::time::{Instant, sleep};
@@ -44,19 +44,19 @@ async fn abandoned_operator_moves_finish_or_never_start() {
     let gauges = ResourceGauges::default();
     let _recording = gauges.install();
     let mut node = InProcessNode::start(&gauges).await;
-    let (server, frontend) = (server(&node.frontend), node.frontend.clone());
+    let (server, accessor) = (server(&node.accessor), node.accessor.clone());
     let case =
-        |trial: Arc<CancellationTrial>| move_vnode(server.clone(), frontend.clone(), trial).boxed();
+        |trial: Arc<CancellationTrial>| move_vnode(server.clone(), accessor.clone(), trial).boxed();
     assert!(node.checker.check("vnode move", &case).await.unwrap() > 0);
 }
 
 /// Moves a key's vnode to the other group. The key must remain readable and writable.
 async fn move_vnode(
     server: Arc<Server>,
-    frontend: Frontend,
+    accessor: Accessor,
     trial: Arc<CancellationTrial>,
 ) -> TrialResult {
-    let (key, map) = (format!("/k/moved/{}", trial.name), frontend.map().unwrap());
+    let (key, map) = (format!("/k/moved/{}", trial.name), accessor.map().unwrap());
     let (vnode, from) = map.locate(key.as_bytes());
     let to = map.groups().iter().find(|it| it.id != from).unwrap().id;
     let body = format!(r#"{{"vnodes": [{}], "to": {}}}"#, vnode.0, to.0);
@@ -67,12 +67,12 @@ async fn move_vnode(
     // The checker limits the duration of a case.
     loop {
         sleep(Duration::from_secs(1)).await;
-        if frontend.map().unwrap().pending().moves.is_empty() {
+        if accessor.map().unwrap().pending().moves.is_empty() {
             break;
         }
     }
     if trial.point == 0 {
-        assert_eq!(frontend.map().unwrap().owner(vnode), to);
+        assert_eq!(accessor.map().unwrap().owner(vnode), to);
     }
     let lines = format!("run GET /v1/kv/{key}\nrun PUT /v1/kv/{key} 6");
     run_case(server, &lines, trial).await
@@ -83,18 +83,18 @@ async fn an_abandoned_large_deletion_removes_all_keys_or_none() {
     let gauges = ResourceGauges::default();
     let _recording = gauges.install();
     let mut node = InProcessNode::start(&gauges).await;
-    let (server, frontend) = (server(&node.frontend), node.frontend.clone());
+    let (server, accessor) = (server(&node.accessor), node.accessor.clone());
     // The later points repeat for each chunk, and a trial takes seconds.
     node.checker.point_max = 5;
     let case = |trial: Arc<CancellationTrial>| {
-        delete_many(server.clone(), frontend.clone(), trial).boxed()
+        delete_many(server.clone(), accessor.clone(), trial).boxed()
     };
     node.checker.check("large deletion", &case).await.unwrap();
 }
 
 async fn delete_many(
     server: Arc<Server>,
-    frontend: Frontend,
+    accessor: Accessor,
     trial: Arc<CancellationTrial>,
 ) -> TrialResult {
     for batch in 0..=TXN_KEYS_MAX / 1000 {
@@ -103,16 +103,16 @@ async fn delete_many(
             let key = Bytes::from(format!("/k/{}/{batch:03}{number:03}", trial.name));
             txn = txn.put(&key, Put::default());
         }
-        frontend.execute(txn, None, Instant::now() + LIMIT).await?;
+        accessor.execute(txn, None, Instant::now() + LIMIT).await?;
     }
     let line = r#"cancel POST /v1/txn {"then": [{"delete": {"prefix": "/k/NAME/"}}]}"#;
     run_case(server, line, trial).await
 }
 
 /// Enables authentication, and returns the handle of a user with one role.
-pub(crate) async fn user_with_role(node: &InProcessNode, role: &str) -> Frontend {
+pub(crate) async fn user_with_role(node: &InProcessNode, role: &str) -> Accessor {
     let role = format!("PUT /v1/roles/limited {role}");
-    let server = server(&node.frontend);
+    let server = server(&node.accessor);
     for line in [
         role.as_str(),
         r#"PUT /v1/users/ann {"roles": ["limited"]}"#,
@@ -121,10 +121,10 @@ pub(crate) async fn user_with_role(node: &InProcessNode, role: &str) -> Frontend
         let response = exchange(&server, &encode(line, ""), None).await.unwrap();
         assert!(is_success(&response), "{line}: {response}");
     }
-    node.frontend.guard(Instant::now() + LIMIT).await.unwrap();
+    node.accessor.guard(Instant::now() + LIMIT).await.unwrap();
     let mut client = peer(([127, 0, 0, 1], 0).into());
     client.certificate = Some("ann".into());
-    let user = node.frontend.admit(&Default::default(), &client).await;
+    let user = node.accessor.admit(&Default::default(), &client).await;
     user.unwrap()
 }
 
@@ -139,7 +139,7 @@ async fn an_abandoned_grant_counts_against_the_lease_limit() {
 }
 
 /// Exactly one of the grants must add a lease.
-async fn grant_twice(user: Frontend, trial: Arc<CancellationTrial>) -> TrialResult {
+async fn grant_twice(user: Accessor, trial: Arc<CancellationTrial>) -> TrialResult {
     // A node looks for revoked leases at most once per second.
     let pause = Duration::from_secs(2);
     sleep(pause).await;
@@ -154,7 +154,7 @@ async fn check_table(table: &'static str) {
     let gauges = ResourceGauges::default();
     let _recording = gauges.install();
     let mut node = InProcessNode::start(&gauges).await;
-    let server = server(&node.frontend);
+    let server = server(&node.accessor);
     let (mut failures, mut points) = (Vec::new(), 0);
     for lines in table.split("\n\n") {
         let operation = lines.lines().find(|line| !line.starts_with("run "));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use caucus_api::shard::{self, SessionProgress};
 use caucus_api::{Groups, ReplyTo, RequestBody};
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_zookeeper_server::Server;
 use caucus_zookeeper_wire::Request;
 use futures::FutureExt as _;
@@ -55,8 +55,8 @@ async fn closed_after(delay: Duration) -> Option<Duration> {
     let router = router_with_map(groups, serving.router.map().unwrap(), || 1);
     let mut options = options();
     (options.session_timeout_min, options.session_timeout_max) = (SESSION, SESSION);
-    let frontend = Frontend::new(router, serving.auth_cache.clone(), None);
-    let server = Server::new(frontend, options);
+    let accessor = Accessor::new(router, serving.auth_cache.clone(), None);
+    let server = Server::new(accessor, options);
     server.spawn_background_tasks(&TaskTracker::new(), &CancellationToken::new());
     let (mut socket, stream, peer) = BlockingSocket::connect().unwrap();
     let connection = server.serve_connection(stream, peer, CancellationToken::new());

@@ -34,7 +34,7 @@ async fn abandoned_zookeeper_requests_leave_nothing() {
     let gauges = ResourceGauges::default();
     let _recording = gauges.install();
     let mut node = InProcessNode::start(&gauges).await;
-    let server = Server::new(node.frontend.clone(), options());
+    let server = Server::new(node.accessor.clone(), options());
     server.spawn_background_tasks(&TaskTracker::new(), &CancellationToken::new());
     for (at, pipeline) in pipelines("/NAME").iter().enumerate() {
         let names = Vec::from_iter(pipeline.iter().map(|it| Request::name(it.kind())));
@@ -47,7 +47,7 @@ async fn abandoned_zookeeper_requests_leave_nothing() {
 fn server_of(node: &InProcessNode) -> Server {
     let mut options = options();
     (options.session_timeout_min, options.session_timeout_max) = (SESSION, SESSION);
-    Server::new(node.frontend.clone(), options)
+    Server::new(node.accessor.clone(), options)
 }
 
 /// Sends requests that wait at a cost limit, and returns the output of half a session timeout.
@@ -94,7 +94,7 @@ async fn credentials_that_an_overloaded_node_cannot_check_end_the_connection() {
     let check = async |number: u32| {
         let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("user:{number}")));
         let header = (http::header::AUTHORIZATION, basic.parse().unwrap());
-        node.frontend
+        node.accessor
             .admit(&[header].into_iter().collect(), &other)
             .await
     };
@@ -120,7 +120,7 @@ async fn credentials_that_an_overloaded_node_cannot_check_end_the_connection() {
 
 /// Returns a server whose gate admits nothing, because its granter belongs to a runtime that never runs.
 fn stalled_server(node: &InProcessNode) -> Server {
-    let gate = node.frontend.extension::<AdmissionGate>();
+    let gate = node.accessor.extension::<AdmissionGate>();
     let idle = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();

@@ -84,7 +84,7 @@ fn watch_data(path: &str) -> Request {
 /// Writes a key, and returns the revision if the write succeeds.
 async fn put(node: &InProcessNode, key: &Bytes) -> Option<u64> {
     let txn = TxnBuilder::new().put(key, Put::default());
-    let done = node.frontend.execute(txn, None, Instant::now() + RUN_TIME);
+    let done = node.accessor.execute(txn, None, Instant::now() + RUN_TIME);
     done.await.ok().map(|done| done.revision.0)
 }
 
@@ -123,11 +123,11 @@ async fn prepare_undecided(node: &InProcessNode, key: &Bytes) {
 #[tokio::test(start_paused = true)]
 async fn a_session_advances_beside_an_undecided_transaction_on_other_keys() {
     let node = InProcessNode::start(&Default::default()).await;
-    let map = node.frontend.map().unwrap();
+    let map = node.accessor.map().unwrap();
     let (_, group) = map.locate(&znode::root(&options().tree));
     let keys = (0..100).map(|number| Bytes::from(format!("/{number}/{number}")));
     let keys = Vec::from_iter(keys.filter(|key| map.locate(key).1 == group));
-    let server = Server::new(node.frontend.clone(), options());
+    let server = Server::new(node.accessor.clone(), options());
     let mut session = PolledSession::open(&server).await;
     session.execute(&[create("/a", 0), watch_data("/a")]).await;
 
@@ -145,7 +145,7 @@ async fn a_session_advances_beside_an_undecided_transaction_on_other_keys() {
 #[tokio::test(start_paused = true)]
 async fn persistent_watches_report_the_changes_during_their_restoration_in_order() {
     let node = InProcessNode::start(&Default::default()).await;
-    let server = Server::new(node.frontend.clone(), options());
+    let server = Server::new(node.accessor.clone(), options());
     let mut writer = PolledSession::open(&server).await;
     let mut session = PolledSession::open(&server).await;
     let request = Request::SetWatches2(SetWatches2 {

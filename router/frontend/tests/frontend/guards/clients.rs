@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{AuthCache, Frontend};
+use caucus_access::{Accessor, AuthCache};
 use caucus_zookeeper_wire::jute::{Input, Jute as _};
 use caucus_zookeeper_wire::{Code, ReplyHeader, Request, ZkResponse, xid};
 use http_body_util::{BodyExt as _, Full};
@@ -103,7 +103,7 @@ pub(super) async fn four_letters(mut socket: TcpStream, word: &str) -> ClientVer
 
 /// Queries a new server, which applies `role`.
 pub(super) async fn dns(
-    system: Frontend,
+    system: Accessor,
     accounts: AuthCache,
     role: &str,
     query: Vec<u8>,

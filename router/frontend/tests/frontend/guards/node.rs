@@ -8,7 +8,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use caucus_access::{
-    Audit, ClientConnections, ClientPort, ForwardedAction, Frontend, Peer, PortLimiter, Upkeep,
+    Accessor, Audit, ClientConnections, ClientPort, ForwardedAction, Peer, PortLimiter, Upkeep,
     UserCounters,
 };
 use caucus_api::shard::RangeRead;
@@ -92,17 +92,17 @@ impl GuardedNode {
             node.serving().router.clone(),
             node.serving().auth_cache.clone(),
         );
-        node.frontend = Frontend::new(router.clone(), accounts.clone(), Some(audit));
+        node.accessor = Accessor::new(router.clone(), accounts.clone(), Some(audit));
         let follower = Follower::new(router, accounts, Arc::new(RefusingConnector));
-        node.frontend
+        node.accessor
             .extension::<FollowerSlot>()
             .0
             .get_or_init(|| follower);
         let mut options = zookeeper::options();
         options.four_letter_commands.push("*".to_owned());
         let this = GuardedNode {
-            http: requests::server(&node.frontend),
-            zookeeper: caucus_zookeeper_server::Server::new(node.frontend.clone(), options),
+            http: requests::server(&node.accessor),
+            zookeeper: caucus_zookeeper_server::Server::new(node.accessor.clone(), options),
             port: ClientConnections::new(0).port(ClientPort::Http, 1000),
             audit: lines,
             users: BTreeMap::new(),
@@ -115,13 +115,13 @@ impl GuardedNode {
         this
     }
 
-    pub(super) fn system(&self) -> Frontend {
-        self.node.frontend.as_system()
+    pub(super) fn system(&self) -> Accessor {
+        self.node.accessor.as_system()
     }
 
-    pub(super) async fn handle(&self, user: &str) -> Frontend {
+    pub(super) async fn handle(&self, user: &str) -> Accessor {
         self.node
-            .frontend
+            .accessor
             .admit(&Default::default(), &peer(user))
             .await
             .unwrap()
@@ -224,7 +224,7 @@ impl GuardedNode {
             () = waiting => (false, "no response".to_owned()),
         };
         let lines = self.audit_lines(user).await;
-        if !self.node.frontend.is_auth_enabled() {
+        if !self.node.accessor.is_auth_enabled() {
             self.system().guard(deadline()).await.expect(&text);
         }
         let after = self.counters(user);
@@ -258,7 +258,7 @@ impl GuardedNode {
     }
 
     fn counters(&self, user: &str) -> UserCounters {
-        let mut all = self.node.frontend.user_counters().into_iter();
+        let mut all = self.node.accessor.user_counters().into_iter();
         let found = all.find(|it| &*it.0 == user);
         found.map(|it| it.1).unwrap_or_default()
     }

@@ -24,7 +24,7 @@ struct NamesFixture {
 impl NamesFixture {
     async fn start() -> NamesFixture {
         let node = InProcessNode::start(&ResourceGauges::default()).await;
-        let server = server(&node.frontend);
+        let server = server(&node.accessor);
         NamesFixture { node, server }
     }
 

@@ -16,7 +16,7 @@ use crate::disconnects::socket::peer;
 #[tokio::test(start_paused = true)]
 async fn a_permission_covers_exactly_the_keys_with_its_prefix() {
     let fixture = NamesFixture::start().await;
-    let (frontend, deadline) = (&fixture.node.frontend, || {
+    let (accessor, deadline) = (&fixture.node.accessor, || {
         Instant::now() + Duration::from_secs(10)
     });
     let (users, keys) = (
@@ -34,11 +34,11 @@ async fn a_permission_covers_exactly_the_keys_with_its_prefix() {
     fixture
         .call("PUT /v1/users/root", json!({"roles": ["root"]}))
         .await;
-    frontend.guard(deadline()).await.unwrap();
+    accessor.guard(deadline()).await.unwrap();
     for (user, prefix) in users.iter().zip(&keys) {
         let mut client = peer(([127, 0, 0, 1], 0).into());
         client.certificate = Some(user.as_str().into());
-        let admitted = frontend.admit(&Default::default(), &client).await.unwrap();
+        let admitted = accessor.admit(&Default::default(), &client).await.unwrap();
         for key in keys.iter().cloned().map(Bytes::from) {
             for txn in [
                 TxnBuilder::new().put(&key, Put::default()),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use caucus_api::shard::Put;
 use caucus_api::txn::TxnBuilder;
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_router::{IdempotencyKey, Reason};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -32,8 +32,8 @@ fn txn_of(script: &str) -> TxnBuilder {
     })
 }
 
-async fn refusal(frontend: &Frontend, txn: TxnBuilder) -> Option<String> {
-    match frontend.execute(txn, None, deadline()).await.err()?.reason {
+async fn refusal(accessor: &Accessor, txn: TxnBuilder) -> Option<String> {
+    match accessor.execute(txn, None, deadline()).await.err()?.reason {
         Reason::Limited(why) => Some(why),
         other => panic!("{other}"),
     }
@@ -42,8 +42,8 @@ async fn refusal(frontend: &Frontend, txn: TxnBuilder) -> Option<String> {
 #[tokio::test(start_paused = true)]
 async fn a_quota_judges_the_net_growth_of_each_branch() {
     let fixture = NamesFixture::start().await;
-    let frontend = &fixture.node.frontend;
-    assert_eq!(refusal(frontend, txn_of("+a1 +a2")).await, None);
+    let accessor = &fixture.node.accessor;
+    assert_eq!(refusal(accessor, txn_of("+a1 +a2")).await, None);
     fixture
         .call("PUT /v1/quotas?prefix=/q/", json!({"keys": 2}))
         .await;
@@ -58,7 +58,7 @@ async fn a_quota_judges_the_net_growth_of_each_branch() {
         ("-c", true),
         ("+e | +f", true),
     ] {
-        let refusal = refusal(frontend, txn_of(script)).await;
+        let refusal = refusal(accessor, txn_of(script)).await;
         assert_eq!(refusal.is_none(), fits, "{script}: {refusal:?}");
     }
 }
@@ -75,7 +75,7 @@ async fn a_quota_counts_large_metadata() {
             ..Put::default()
         };
         let txn = TxnBuilder::new().put(&key.into(), put);
-        assert_eq!(refusal(&fixture.node.frontend, txn).await.is_none(), fits);
+        assert_eq!(refusal(&fixture.node.accessor, txn).await.is_none(), fits);
         sleep(Duration::from_secs(3)).await;
     }
     assert_eq!(
@@ -97,12 +97,12 @@ async fn a_quota_error_names_only_a_readable_prefix() {
             .call(&format!("PUT /v1/users/{user}"), json!({"roles": [user]}))
             .await;
     }
-    let frontend = &fixture.node.frontend;
-    frontend.guard(deadline()).await.unwrap();
+    let accessor = &fixture.node.accessor;
+    accessor.guard(deadline()).await.unwrap();
     for (user, place) in [("ann", "its prefix"), ("root", "`/q/`")] {
         let mut client = peer(([127, 0, 0, 1], 0).into());
         client.certificate = Some(user.into());
-        let admitted = frontend.admit(&Default::default(), &client).await.unwrap();
+        let admitted = accessor.admit(&Default::default(), &client).await.unwrap();
         let expected = format!("the quota allows at most 1 bytes under {place}");
         assert_eq!(refusal(&admitted, txn_of("+a")).await, Some(expected));
     }
@@ -153,20 +153,20 @@ async fn recipes_free_and_keep_holdings_at_a_full_quota() {
 #[tokio::test(start_paused = true)]
 async fn a_full_quota_answers_the_retry_of_an_executed_request() {
     let fixture = NamesFixture::start().await;
-    let frontend = &fixture.node.frontend;
+    let accessor = &fixture.node.accessor;
     let create = |name: &'static str| async move {
         let name = IdempotencyKey::new(&[], name.as_bytes(), &[]);
-        let done = frontend.execute(txn_of("+a"), Some(name), deadline()).await;
+        let done = accessor.execute(txn_of("+a"), Some(name), deadline()).await;
         done.map(|it| it.revision).map_err(|error| error.reason)
     };
     let first = create("first").await.unwrap();
-    assert_eq!(refusal(frontend, txn_of("-a +b")).await, None);
+    assert_eq!(refusal(accessor, txn_of("-a +b")).await, None);
     fixture
         .call("PUT /v1/quotas?prefix=/q/", json!({"keys": 1}))
         .await;
     assert_eq!(create("first").await, Ok(first));
     assert!(matches!(create("second").await, Err(Reason::Limited(_))));
     // The refusal has not consumed its idempotency key.
-    assert_eq!(refusal(frontend, txn_of("-b")).await, None);
+    assert_eq!(refusal(accessor, txn_of("-b")).await, None);
     assert!(create("second").await.unwrap() > first);
 }

@@ -54,14 +54,14 @@ impl Client {
             request = request.header(name, value);
         }
         let request = request.body(Full::new(body.into())).unwrap();
-        let answer = match self {
+        let response = match self {
             Client::One(sender) => {
                 sender.ready().await.expect("the connection is usable");
                 sender.send_request(request).await.unwrap()
             }
             Client::Two(sender) => sender.send_request(request).await.unwrap(),
         };
-        let (parts, body) = answer.into_parts();
+        let (parts, body) = response.into_parts();
         ReceivedResponse {
             status: parts.status,
             headers: parts.headers,

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    Answer as OneAnswer, Condition, Found, Item, List, Listed, Outcome, Problem, Record, Remove,
-    Removed, Reply, Request, RequestId, SessionProgress, Span, Txn, TxnDone, Write,
+    Condition, Found, Item, List, Listed, OpResponse as OneResponse, Outcome, Problem, Record,
+    Remove, Removed, Reply, Request, RequestId, SessionProgress, Span, Txn, TxnDone, Write,
 };
 use caucus_api::{
     ConditionKind, Failure, Groups, OutcomeKind, ProblemKind, ReplyBody, ReplyTo, RequestBody,
-    TxnOp, TxnOpAnswer, WriteAction,
+    TxnOp, TxnOpResponse, WriteAction,
 };
 use caucus_ring::{ClusterMap, VnodeSet};
 use prost::Message;
@@ -90,7 +90,7 @@ impl MemoryGroups {
         used.count()
     }
 
-    fn answer(&self, state: &mut State, request: &Request) -> ReplyBody {
+    fn respond(&self, state: &mut State, request: &Request) -> ReplyBody {
         match &request.body {
             Some(RequestBody::Write(write)) => {
                 let write = Write::decode(write.clone()).unwrap();
@@ -261,8 +261,8 @@ impl State {
         TxnDone {
             revision: self.revision,
             path: vec![true],
-            answers: vec![OneAnswer {
-                answer: Some(TxnOpAnswer::Removed(removed)),
+            responses: vec![OneResponse {
+                response: Some(TxnOpResponse::Removed(removed)),
             }],
             ..TxnDone::default()
         }
@@ -357,11 +357,11 @@ impl Groups for MemoryGroups {
             state.script.pop_front()
         };
         let body = match scripted {
-            None => self.answer(&mut state, &request),
+            None => self.respond(&mut state, &request),
             Some(Some(failure)) => {
                 if failure.is_unknown() {
                     // Simulate the worst case: the write is applied and only the response is lost.
-                    self.answer(&mut state, &request);
+                    self.respond(&mut state, &request);
                 }
                 ReplyBody::Error(failure.into())
             }

@@ -9,7 +9,7 @@ pub mod groups;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_frontend::Frontend;
+use caucus_frontend::Accessor;
 use caucus_frontend::http::traces::Traces;
 use caucus_frontend::http::{HttpOptions, ServingNode, start};
 use caucus_node_client::{AuthCache, LinksOptions, Maps, NodeLinks, PlacementClient};
@@ -34,7 +34,7 @@ const NODE: NodeId = NodeId(1);
 pub struct FrontendServer {
     pub groups: Arc<MemoryGroups>,
     pub router: Router,
-    pub frontend: Frontend,
+    pub accessor: Accessor,
     pub maps: Maps,
     addr: String,
     stop: CancellationToken,
@@ -92,7 +92,7 @@ fn router(options: RouterOptions, groups: &Arc<MemoryGroups>, maps: &Maps) -> Ro
 
 /// Serves a frontend on loopback. Returns the address, the token that stops the server, and its task.
 pub async fn listen(
-    frontend: &Frontend,
+    accessor: &Accessor,
     http: HttpOptions,
 ) -> (String, CancellationToken, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -104,7 +104,7 @@ pub async fn listen(
         traces: Traces::default(),
         backups: None,
     };
-    let task = start(listener, frontend.clone(), http, here, stop.clone());
+    let task = start(listener, accessor.clone(), http, here, stop.clone());
     (addr, stop, task)
 }
 
@@ -135,12 +135,12 @@ impl FrontendServer {
         let groups = Arc::new(MemoryGroups::new(map));
         let maps = Maps::default();
         let router = router(options, &groups, &maps);
-        let frontend = Frontend::new(router.clone(), AuthCache::without_users(), None);
-        let (addr, stop, task) = listen(&frontend, http).await;
+        let accessor = Accessor::new(router.clone(), AuthCache::without_users(), None);
+        let (addr, stop, task) = listen(&accessor, http).await;
         FrontendServer {
             groups,
             router,
-            frontend,
+            accessor,
             maps,
             addr,
             stop,

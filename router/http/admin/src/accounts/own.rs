@@ -13,11 +13,11 @@ use crate::reply::Reply;
 
 /// Uses the accounts that this node enforces, so the route also works without a quorum.
 pub(super) async fn permissions(call: HttpCall<'_>) -> Result<Reply<OwnPermissions>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
-    let known = frontend.enforced_accounts(deadline).await?;
-    frontend.allow(AuthAction::SignedIn, deadline).await?;
+    let (accessor, deadline) = (call.accessor, call.deadline);
+    let known = accessor.enforced_accounts(deadline).await?;
+    accessor.allow(AuthAction::SignedIn, deadline).await?;
     let accounts = known.accounts();
-    let user = frontend.user_name().and_then(|name| accounts.user(name));
+    let user = accessor.user_name().and_then(|name| accounts.user(name));
     let roles = user.map_or(&[][..], |user| &user.roles);
     let mut permissions = vec![permission::all()];
     if accounts.is_on() && !roles.iter().any(|role| role == ROOT) {
@@ -30,7 +30,7 @@ pub(super) async fn permissions(call: HttpCall<'_>) -> Result<Reply<OwnPermissio
             .filter(|granted| seen.insert((&granted.key, &granted.range_end, granted.access)));
         permissions = distinct.map(permission::shown).collect();
     }
-    let may = |action| matches!(frontend.judge(&action), Some(Ok(())));
+    let may = |action| matches!(accessor.judge(&action), Some(Ok(())));
     let duty = highest_privilege(|duty| may(AuthAction::ClusterPrivilege(duty)));
     Ok(Reply::uncached(&OwnPermissions {
         duty: shown_duty(duty),
@@ -38,6 +38,6 @@ pub(super) async fn permissions(call: HttpCall<'_>) -> Result<Reply<OwnPermissio
         permissions,
         privileges: Vec::from_iter(may(AuthAction::Compact).then_some(Privilege::Compact)),
         roles: roles.to_vec(),
-        user: frontend.user_name().map(str::to_owned),
+        user: accessor.user_name().map(str::to_owned),
     }))
 }

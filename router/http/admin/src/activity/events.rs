@@ -45,7 +45,7 @@ pub(super) fn operation() -> Operation {
 }
 
 async fn get(call: HttpCall<'_>) -> Result<Reply<ClusterEvents>, Problem> {
-    let query = ActivityQuery::begin(call.frontend, call.params).await?;
+    let query = ActivityQuery::begin(call.accessor, call.params).await?;
     let params = call.params;
     let limit = params.number("limit", 1..=LIMIT_MAX)?.unwrap_or(100);
     let since = params.number("since_ms", TIMES)?.unwrap_or(0) as u64;
@@ -60,7 +60,7 @@ async fn get(call: HttpCall<'_>) -> Result<Reply<ClusterEvents>, Problem> {
             && node.is_none_or(|node| event.nodes.contains(&node))
             && group.is_none_or(|group| event.groups.contains(&group))
     });
-    let names = KeyNames::of(call.frontend);
+    let names = KeyNames::of(call.accessor);
     let visible = |event: &ClusterEvent| match event.directory().map(unescape) {
         None => row(event),
         Some(Some(directory)) if names.is_visible(&directory) => row(event),

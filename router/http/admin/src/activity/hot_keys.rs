@@ -20,7 +20,7 @@ pub(super) fn operation() -> Operation {
 }
 
 async fn get(call: HttpCall<'_>) -> Result<Reply<HotKeys>, Problem> {
-    let query = ActivityQuery::begin(call.frontend, call.params).await?;
+    let query = ActivityQuery::begin(call.accessor, call.params).await?;
     let limit = query
         .params
         .number("limit", 1..=HOT_KEYS_MAX)?
@@ -29,7 +29,7 @@ async fn get(call: HttpCall<'_>) -> Result<Reply<HotKeys>, Problem> {
         .activity
         .hot_keys(&query.selected_nodes()?, limit)
         .await;
-    let names = KeyNames::of(call.frontend);
+    let names = KeyNames::of(call.accessor);
     let keys = collected.nodes.iter().map(|(node, load)| {
         let (key, key_hidden) = visible_key(&names, &load.key);
         HotKey {

@@ -18,7 +18,7 @@ pub(super) fn operation() -> Operation {
 }
 
 async fn get(call: HttpCall<'_>) -> Result<Reply<NodeNames>, Problem> {
-    let query = ActivityQuery::begin(call.frontend, call.params).await?;
+    let query = ActivityQuery::begin(call.accessor, call.params).await?;
     let nodes = query.all_nodes();
     query.activity.learn_names(&nodes).await;
     let nodes = nodes.into_iter().map(|node| NodeName {

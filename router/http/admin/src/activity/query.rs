@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_activity::{Activity, MissingReason};
 use caucus_http_types::Key;
 use caucus_http_types::activity::MissingNode;
@@ -38,7 +38,7 @@ pub(crate) struct ActivityQuery<'a> {
 
 impl<'a> ActivityQuery<'a> {
     pub(crate) async fn begin(
-        frontend: &'a Frontend,
+        accessor: &'a Accessor,
         params: &'a Params<'a>,
     ) -> Result<ActivityQuery<'a>, Problem> {
         let busy = |_| {
@@ -47,12 +47,12 @@ impl<'a> ActivityQuery<'a> {
             Problem::new(Code::Unavailable, why)
         };
         Ok(ActivityQuery {
-            activity: frontend
-                .activity(Instant::now() + frontend.options().timeout)
+            activity: accessor
+                .activity(Instant::now() + accessor.options().timeout)
                 .await?,
             params,
-            map: frontend.map().ok_or_else(no_map)?,
-            _permit: frontend
+            map: accessor.map().ok_or_else(no_map)?,
+            _permit: accessor
                 .extension::<QueryPermits>()
                 .0
                 .try_acquire()

@@ -29,13 +29,13 @@ pub(super) fn operation() -> Operation {
 }
 
 async fn get(call: HttpCall<'_>) -> Result<Reply<SlowRequests>, Problem> {
-    let query = ActivityQuery::begin(call.frontend, call.params).await?;
+    let query = ActivityQuery::begin(call.accessor, call.params).await?;
     let limit = query.params.number("limit", 1..=LIMIT_MAX)?.unwrap_or(100);
     let collected = query
         .activity
         .slow_requests(&query.selected_nodes()?, limit as u32)
         .await;
-    let names = KeyNames::of(call.frontend);
+    let names = KeyNames::of(call.accessor);
     let requests = collected.nodes.into_iter().map(|(node, request)| {
         let (key, key_hidden) = visible_key(&names, &request.key);
         SlowRequest {
@@ -49,7 +49,7 @@ async fn get(call: HttpCall<'_>) -> Result<Reply<SlowRequests>, Problem> {
             result: request.result,
             time_ms: request.time_ms,
             took_ms: request.took_ms,
-            user: request.user.filter(|user| call.frontend.may_see_user(user)),
+            user: request.user.filter(|user| call.accessor.may_see_user(user)),
         }
     });
     Ok(Reply::uncached(&SlowRequests {

@@ -48,7 +48,7 @@ pub(super) fn operation() -> Operation {
 }
 
 async fn get(call: HttpCall<'_>) -> Result<Reply<ClusterTraffic>, Problem> {
-    let query = ActivityQuery::begin(call.frontend, call.params).await?;
+    let query = ActivityQuery::begin(call.accessor, call.params).await?;
     let window_s = query
         .params
         .number("window", 0..=WINDOW_S_MAX)?

@@ -19,9 +19,9 @@ pub(super) fn operation() -> Operation {
 }
 
 async fn get(call: HttpCall<'_>) -> Result<Reply<UserLoads>, Problem> {
-    let query = ActivityQuery::begin(call.frontend, call.params).await?;
+    let query = ActivityQuery::begin(call.accessor, call.params).await?;
     let limit = query.params.number("limit", 1..=REPORTED_USERS_MAX)?;
-    let (nodes, only) = (query.selected_nodes()?, call.frontend.only_visible_user());
+    let (nodes, only) = (query.selected_nodes()?, call.accessor.only_visible_user());
     let (users, missing) = query
         .activity
         .users(&nodes, only, limit.unwrap_or(20))

@@ -1,4 +1,4 @@
-//! `GET /v1/backup`: the parameters and headers of a backup stream. `Frontend::contents` reads the entries.
+//! `GET /v1/backup`: the parameters and headers of a backup stream. `Accessor::contents` reads the entries.
 
 use std::convert::Infallible;
 use std::str::FromStr;
@@ -26,7 +26,7 @@ const CLUSTER: HeaderName = HeaderName::from_static("caucus-cluster");
 
 /// Starts a stream. An invalid request or a failure of the first read returns an error response instead.
 pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
-    let (frontend, parts) = (call.frontend, call.parts);
+    let (accessor, parts) = (call.accessor, call.parts);
     let (params, deadline) = (call.params, call.deadline);
     let revision = |name| {
         let number = params.number(name, 1..=usize::MAX >> 1)?;
@@ -47,9 +47,9 @@ pub(crate) async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem>
             "`from64` cannot be combined with `after`: changes are ordered by revision, so resume with `after`",
         ));
     }
-    let cluster = frontend.map().ok_or_else(no_map)?.cluster_id().to_string();
-    let generation = frontend.bind_generation(&mut wanted, deadline).await?;
-    let (revision, stream) = frontend.contents(wanted, deadline).await?;
+    let cluster = accessor.map().ok_or_else(no_map)?.cluster_id().to_string();
+    let generation = accessor.bind_generation(&mut wanted, deadline).await?;
+    let (revision, stream) = accessor.contents(wanted, deadline).await?;
     let mut response = Response::new(Body::from_stream(stream.map(Ok::<_, Infallible>)));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));

@@ -37,19 +37,19 @@ pub(super) fn operation() -> Operation {
 
 /// The body is the cluster metadata as backup entries.
 async fn restore(call: HttpCall<'_>) -> Result<Reply<MetadataRestored>, Problem> {
-    let frontend = call.frontend;
+    let accessor = call.accessor;
     let (params, deadline) = call.query(&["dry_run", "sequence_offset", "timeout"])?;
     let offset = params.number("sequence_offset", 0..=RESTORED_REVISION_MAX as usize)?;
     let dry_run = params.flag("dry_run")?;
     // Authorize before reading a large body.
-    frontend.allow_full_restore(deadline).await?;
+    accessor.allow_full_restore(deadline).await?;
     let metadata = ClusterMetadata::from_stream(call.payload.read_up_to(BODY_BYTES_MAX).await?);
     let metadata = metadata.map_err(|error| invalid(error.to_string()))?;
     let lineage = metadata.lineage.clone().filter(|_| !dry_run);
     let wanted = (metadata, offset.unwrap_or(0) as u64);
-    let restored = frontend.restore_metadata(wanted, dry_run, deadline).await;
+    let restored = accessor.restore_metadata(wanted, dry_run, deadline).await;
     let restored = restored.map_err(refused)?;
-    if let Some((saved, follower)) = lineage.zip(frontend.extension::<FollowerSlot>().0.get()) {
+    if let Some((saved, follower)) = lineage.zip(accessor.extension::<FollowerSlot>().0.get()) {
         let joined = Box::pin(follower.restore_lineage(&saved)).await;
         joined.map_err(|error| Problem::new(Code::Unavailable, error.to_string()))?;
     }

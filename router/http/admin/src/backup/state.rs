@@ -23,7 +23,7 @@ pub(super) fn operation() -> Operation {
 }
 
 async fn record(call: HttpCall<'_>) -> Result<Reply<RestoreStateChanged>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
+    let (accessor, deadline) = (call.accessor, call.deadline);
     let RestoreStateChange {
         state,
         prefix,
@@ -38,7 +38,7 @@ async fn record(call: HttpCall<'_>) -> Result<Reply<RestoreStateChanged>, Proble
     }
     let is_complete = match state {
         RestoreState::Abandoned => {
-            let prefixes = frontend.abandon_restores(&prefix, dry_run, deadline).await;
+            let prefixes = accessor.abandon_restores(&prefix, dry_run, deadline).await;
             return Ok(Reply::ok(&RestoreStateChanged {
                 has_run: false,
                 prefixes: prefixes.map_err(refused)?,
@@ -61,7 +61,7 @@ async fn record(call: HttpCall<'_>) -> Result<Reply<RestoreStateChanged>, Proble
         id,
         is_complete,
     };
-    let recorded = frontend.record_restore_step(step, deadline).await;
+    let recorded = accessor.record_restore_step(step, deadline).await;
     let has_run = recorded.map_err(refused)?;
     Ok(Reply::ok(&RestoreStateChanged { has_run, prefixes }))
 }

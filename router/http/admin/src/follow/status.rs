@@ -1,6 +1,6 @@
 //! The status of a follower in responses.
 
-use caucus_access::{AuthAction, Frontend};
+use caucus_access::{Accessor, AuthAction};
 use caucus_accounts::Access;
 use caucus_api::health::without_names;
 use caucus_follow::{FollowState, FollowStatus, FollowerSlot, Phase};
@@ -11,12 +11,12 @@ use crate::times;
 pub(super) const READ_ALL: AuthAction<'static> = AuthAction::Range(Access::Read, &[], &[]);
 
 /// Returns the field `follow` of `GET /v1/cluster`, which a primary lacks. It needs no request to another node.
-pub(crate) fn summary(caller: &Frontend) -> Option<FollowSummary> {
+pub(crate) fn summary(caller: &Accessor) -> Option<FollowSummary> {
     let state = caller.extension::<FollowerSlot>().0.get()?.state();
     (state.phase() != Phase::Primary).then(|| of_state(caller, &state))
 }
 
-fn of_state(caller: &Frontend, state: &FollowState) -> FollowSummary {
+fn of_state(caller: &Accessor, state: &FollowState) -> FollowSummary {
     let since = (state.problem_since_ms > 0).then(|| times::format(state.problem_since_ms / 1000));
     let endpoints = state.source.as_ref().map(|source| source.endpoints.clone());
     let (problem_kind, advice) = state.diagnosis().unzip();
@@ -33,7 +33,7 @@ fn of_state(caller: &Frontend, state: &FollowState) -> FollowSummary {
     }
 }
 
-pub(super) fn shown(caller: &Frontend, status: &FollowStatus) -> shown::FollowStatus {
+pub(super) fn shown(caller: &Accessor, status: &FollowStatus) -> shown::FollowStatus {
     let state = &status.state;
     let summary = of_state(caller, state);
     let all_visible = |all: &[String]| all.iter().map(|it| visible(caller, it)).collect();
@@ -60,12 +60,12 @@ pub(super) fn shown(caller: &Frontend, status: &FollowStatus) -> shown::FollowSt
     }
 }
 
-fn optional(caller: &Frontend, message: &str) -> Option<String> {
+fn optional(caller: &Accessor, message: &str) -> Option<String> {
     (!message.is_empty()).then(|| visible(caller, message))
 }
 
 /// Returns a message of the follower, without its key names unless the caller may read all keys.
-pub(super) fn visible(caller: &Frontend, message: &str) -> String {
+pub(super) fn visible(caller: &Accessor, message: &str) -> String {
     match caller.judge(&READ_ALL) {
         Some(Ok(())) => message.to_owned(),
         Some(Err(_)) | None => without_names(message),

@@ -22,7 +22,7 @@ use crate::body;
 use crate::call::{HttpCall, TIMEOUT};
 use crate::openapi;
 use crate::problem::{Code, Problem, invalid};
-use crate::reply::{Answer, Reply};
+use crate::reply::{FullResponse, Reply};
 
 /// The error codes with which the placement leader may reject an operation.
 pub(super) const REFUSALS: &[Code] = &[
@@ -161,20 +161,20 @@ fn of_rebalancing() -> [openapi::Operation; 4] {
     ]
 }
 
-async fn drain_node(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+async fn drain_node(call: HttpCall<'_>, named: &str) -> Result<FullResponse, Problem> {
     change_node(call, named, Change::Drain, 0).await
 }
 
-async fn add_node(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+async fn add_node(call: HttpCall<'_>, named: &str) -> Result<FullResponse, Problem> {
     change_node(call, named, Change::Add, 0).await
 }
 
-async fn replace_node(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+async fn replace_node(call: HttpCall<'_>, named: &str) -> Result<FullResponse, Problem> {
     let NodeReplace { with } = body::parse(&call.payload.read().await?)?;
     change_node(call, named, Change::Replace, with).await
 }
 
-async fn remove_node(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
+async fn remove_node(call: HttpCall<'_>, named: &str) -> Result<FullResponse, Problem> {
     change_node(call, named, Change::Remove, 0).await
 }
 
@@ -183,8 +183,8 @@ async fn change_node(
     named: &str,
     change: Change,
     heir: u32,
-) -> Result<Answer, Problem> {
-    let map = call.frontend.map().ok_or_else(no_map)?;
+) -> Result<FullResponse, Problem> {
+    let map = call.accessor.map().ok_or_else(no_map)?;
     // Removal is idempotent, so it accepts a node that is no longer in the map.
     let accepts = |node: &u32| change == Change::Remove || map.node(NodeId(*node)).is_some();
     let node = named.parse().ok().filter(accepts);
@@ -197,13 +197,13 @@ async fn change_node(
     operate(call, Operation::Node(leaving)).await
 }
 
-async fn add_groups(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn add_groups(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     let GroupsAdd { count } = body::parse_optional(&call.payload.read().await?)?;
     operate(call, Operation::AddGroups(count.unwrap_or(1))).await
 }
 
-async fn remove_group(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
-    let map = call.frontend.map().ok_or_else(no_map)?;
+async fn remove_group(call: HttpCall<'_>, named: &str) -> Result<FullResponse, Problem> {
+    let map = call.accessor.map().ok_or_else(no_map)?;
     let undo = call.params.flag("undo")?;
     // Removal is idempotent, so it accepts a group that is already gone.
     let gone = named.parse().ok();
@@ -212,8 +212,8 @@ async fn remove_group(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem
     operate(call, Operation::EmptyGroup(EmptyGroup { group, undo })).await
 }
 
-async fn move_replica(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
-    let group = any_group(call.frontend, named)?;
+async fn move_replica(call: HttpCall<'_>, named: &str) -> Result<FullResponse, Problem> {
+    let group = any_group(call.accessor, named)?;
     let requested: ReplicaMove = body::parse(&call.payload.read().await?)?;
     operate(call, replica_change(group, &requested)?).await
 }
@@ -232,8 +232,8 @@ fn replica_change(group: u32, requested: &ReplicaMove) -> Result<Operation, Prob
     }
 }
 
-async fn rebuild_replica(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
-    let group = any_group(call.frontend, named)?;
+async fn rebuild_replica(call: HttpCall<'_>, named: &str) -> Result<FullResponse, Problem> {
+    let group = any_group(call.accessor, named)?;
     let ReplicaRebuild { node, replica } = body::parse(&call.payload.read().await?)?;
     let rebuild = RebuildReplica {
         group,
@@ -243,36 +243,36 @@ async fn rebuild_replica(call: HttpCall<'_>, named: &str) -> Result<Answer, Prob
     operate(call, Operation::RebuildReplica(rebuild)).await
 }
 
-async fn move_vnodes(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn move_vnodes(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     let VnodesMove { vnodes, to } = body::parse(&call.payload.read().await?)?;
     operate(call, Operation::MoveVnodes(MoveVnodes { vnodes, to })).await
 }
 
-async fn set_replication(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn set_replication(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     let ReplicationChange { factor } = body::parse(&call.payload.read().await?)?;
     operate(call, Operation::SetReplication(factor)).await
 }
 
-async fn upgrade(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn upgrade(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     operate(call, Operation::Upgrade(Upgrade {})).await
 }
 
-async fn pause(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn pause(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     operate(call, Operation::Pause(true)).await
 }
 
-async fn resume(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn resume(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     operate(call, Operation::Pause(false)).await
 }
 
-async fn abort(call: HttpCall<'_>) -> Result<Answer, Problem> {
+async fn abort(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     operate(call, Operation::Abort(Abort {})).await
 }
 
 /// Responds when the operation has completed (200) or started (202).
-async fn operate(call: HttpCall<'_>, operation: Operation) -> Result<Answer, Problem> {
-    call.frontend.map().ok_or_else(no_map)?;
-    let operated = done(call.frontend.operate(operation, call.deadline).await)?;
+async fn operate(call: HttpCall<'_>, operation: Operation) -> Result<FullResponse, Problem> {
+    call.accessor.map().ok_or_else(no_map)?;
+    let operated = done(call.accessor.operate(operation, call.deadline).await)?;
     let status = match operated.change {
         0 => StatusCode::OK,
         _ => StatusCode::ACCEPTED,

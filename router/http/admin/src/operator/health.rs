@@ -18,7 +18,7 @@ pub(super) async fn cluster(call: HttpCall<'_>) -> Result<Reply<Cluster>, Proble
     Ok(Reply::ok(&Cluster {
         cluster_id: map.cluster_id().to_string(),
         epoch: map.epoch().0,
-        follow: crate::follow::summary(call.frontend),
+        follow: crate::follow::summary(call.accessor),
         groups: seen::groups(&observed),
         level: pending.level,
         nodes: seen::nodes(&observed),

@@ -1,7 +1,7 @@
 //! Locates a key or a prefix in the cluster.
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::range::prefix_end;
 use caucus_http_types::Key;
 use caucus_http_types::ring::{Home, LeadingNode, PlainPrefix, PrefixGroups, RoutingKey};
@@ -27,15 +27,15 @@ pub(crate) fn named(params: &Params<'_>, text: &str, base64: &str) -> Result<Byt
 
 /// Describes the vnode, range, group and replicas of the key in the parameters.
 pub(super) fn describe(
-    frontend: &Frontend,
+    accessor: &Accessor,
     params: &Params<'_>,
     names: &KeyNames,
 ) -> Result<Home, Problem> {
     let key = named(params, "key", "key64")?;
-    let map = frontend.map().ok_or_else(no_map)?;
+    let map = accessor.map().ok_or_else(no_map)?;
     let routing_key = map.routing_key(&key);
     let (vnode, group) = map.locate(&key);
-    let leader = frontend.leader(group);
+    let leader = accessor.leader(group);
     let address = |node: NodeId| map.node(node).map(|node| node.client_address.clone());
     let mut described = Home {
         epoch: map.epoch().0,
@@ -56,12 +56,12 @@ pub(super) fn describe(
 }
 
 /// Describes the groups that an operation on a prefix involves, whether or not they hold keys with that prefix.
-pub(super) fn describe_prefix(frontend: &Frontend, prefix: &[u8]) -> Result<PrefixGroups, Problem> {
+pub(super) fn describe_prefix(accessor: &Accessor, prefix: &[u8]) -> Result<PrefixGroups, Problem> {
     // The empty prefix selects all keys.
     if !prefix.is_empty() {
         key::checked(Bytes::copy_from_slice(prefix))?;
     }
-    let map = frontend.map().ok_or_else(no_map)?;
+    let map = accessor.map().ok_or_else(no_map)?;
     let end = prefix_end(prefix).unwrap_or_default();
     let parts = map.split_by_group(&map.route_range(prefix, &end));
     let groups = Vec::from_iter(parts.iter().map(|(group, _)| group.0));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_http_types::ring::ReportedPrefix;
 
 /// The text that replaces a name in a sentence.
@@ -15,7 +15,7 @@ type NameRule = dyn Fn(&[u8]) -> bool + Send + Sync;
 pub(crate) struct KeyNames(Arc<NameRule>);
 
 impl KeyNames {
-    pub(crate) fn of(caller: &Frontend) -> KeyNames {
+    pub(crate) fn of(caller: &Accessor) -> KeyNames {
         let caller = caller.clone();
         KeyNames(Arc::new(move |key| caller.may_see_key(key)))
     }

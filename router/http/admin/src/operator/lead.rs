@@ -23,8 +23,8 @@ pub(super) async fn transfer(
     call: HttpCall<'_>,
     named: &str,
 ) -> Result<Reply<GroupLeader>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
-    let group = any_group(frontend, named)?;
+    let (accessor, deadline) = (call.accessor, call.deadline);
+    let group = any_group(accessor, named)?;
     let requested: shown::LeadTransfer = body::parse_optional(&call.payload.read().await?)?;
     let to = requested.to.unwrap_or(0);
     if requested.to == Some(0) {
@@ -32,16 +32,16 @@ pub(super) async fn transfer(
     }
     if group == GroupId::PLACEMENT.0 {
         let requested = Operation::TransferLead(TransferPlacement { to });
-        let operated = change::done(frontend.operate(requested, deadline).await)?;
+        let operated = change::done(accessor.operate(requested, deadline).await)?;
         return Ok(leads(group, operated.leader));
     }
     let request = RequestBody::TransferLead(TransferLead { to });
     let answered = loop {
-        match frontend.call_group(group, &request, deadline).await? {
+        match accessor.call_group(group, &request, deadline).await? {
             // This node's map does not show the group as serving yet, or the group has just been removed.
             Err(Failure::Moved { .. }) if Instant::now() < deadline => {
                 sleep(MAP_PAUSE).await;
-                any_group(frontend, named)?;
+                any_group(accessor, named)?;
             }
             answered => break answered,
         }

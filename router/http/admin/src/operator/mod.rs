@@ -24,7 +24,7 @@ pub use self::seen::no_map;
 
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::placement::operate::Operation;
 use caucus_api::placement::{Explain, Forecast};
 use caucus_http_types::cluster::{GroupInfo, NodeInfo, NodeWithReplicas};
@@ -104,7 +104,7 @@ async fn ring(call: HttpCall<'_>) -> Result<Reply<RingLookup>, Problem> {
         .get("key")
         .or(call.params.get("key64"))
         .is_some();
-    let (system, names) = (&call.views.system, KeyNames::of(call.frontend));
+    let (system, names) = (&call.views.system, KeyNames::of(call.accessor));
     Ok(Reply::ok(&match (has_key, call.params.get("prefix")) {
         (false, None) => {
             let map = system.map().ok_or_else(seen::no_map)?;
@@ -127,24 +127,24 @@ async fn rebalance(call: HttpCall<'_>) -> Result<Reply<Rebalance>, Problem> {
         let reported = call.views.system.placement_report(deadline).await;
         progress = reported.and_then(|it| it.progress);
     }
-    let names = KeyNames::of(call.frontend);
+    let names = KeyNames::of(call.accessor);
     Ok(Reply::ok(&ring::rebalance(&map, &names, progress.as_ref())))
 }
 
 async fn plan(call: HttpCall<'_>) -> Result<Reply<RebalancePlan>, Problem> {
-    let frontend = &call.views.system;
+    let accessor = &call.views.system;
     let requested = Operation::Forecast(Forecast {});
-    let forecast = change::done(frontend.operate(requested, call.deadline).await)?;
-    let map = frontend.map().ok_or_else(seen::no_map)?;
-    let names = KeyNames::of(call.frontend);
+    let forecast = change::done(accessor.operate(requested, call.deadline).await)?;
+    let map = accessor.map().ok_or_else(seen::no_map)?;
+    let names = KeyNames::of(call.accessor);
     Ok(Reply::ok(&ring::plan(&map, &forecast, &names)))
 }
 
 async fn explain(call: HttpCall<'_>) -> Result<Reply<Vec<Held>>, Problem> {
-    let frontend = &call.views.system;
+    let accessor = &call.views.system;
     let requested = Operation::Explain(Explain {});
-    let reported = change::done(frontend.operate(requested, call.deadline).await)?;
-    let names = KeyNames::of(call.frontend);
+    let reported = change::done(accessor.operate(requested, call.deadline).await)?;
+    let names = KeyNames::of(call.accessor);
     Ok(Reply::ok(&ring::explain(&reported, &names)))
 }
 
@@ -156,8 +156,8 @@ fn number_of(map: &ClusterMap, named: &str) -> Result<u32, Problem> {
 }
 
 /// Resolves a data group, or the placement group for `0`.
-fn any_group(frontend: &Frontend, named: &str) -> Result<u32, Problem> {
-    let map = frontend.map().ok_or_else(no_map)?;
+fn any_group(accessor: &Accessor, named: &str) -> Result<u32, Problem> {
+    let map = accessor.map().ok_or_else(no_map)?;
     match named {
         "0" => Ok(0),
         named => number_of(&map, named),

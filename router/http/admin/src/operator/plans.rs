@@ -56,10 +56,10 @@ pub(super) fn history_view() -> openapi::Operation {
 }
 
 pub(super) async fn apply_plan(mut call: HttpCall<'_>) -> Result<Reply<Applied>, Problem> {
-    let map = call.frontend.map().ok_or_else(no_map)?;
+    let map = call.accessor.map().ok_or_else(no_map)?;
     let planned = call.json::<PlanToApply>().await?.0;
     let (is_dry_run, operation) = (planned.dry_run, requested(planned)?);
-    let operated = done(call.frontend.operate(operation, call.deadline).await)?;
+    let operated = done(call.accessor.operate(operation, call.deadline).await)?;
     let status = match !is_dry_run && (operated.plan != 0 || !operated.planned.is_empty()) {
         true => StatusCode::ACCEPTED,
         false => StatusCode::OK,
@@ -82,12 +82,12 @@ pub(super) async fn apply_plan(mut call: HttpCall<'_>) -> Result<Reply<Applied>,
 }
 
 async fn history(call: HttpCall<'_>) -> Result<Reply<Vec<shown::PlanStatus>>, Problem> {
-    let frontend = &call.views.system;
+    let accessor = &call.views.system;
     let requested = Operation::ListPlans(ListPlans {});
-    let listed = done(frontend.operate(requested, call.deadline).await)?;
+    let listed = done(accessor.operate(requested, call.deadline).await)?;
     // After this wait, a read through this node shows the result of a completed plan.
     let before = Epoch(listed.epoch.saturating_sub(1));
-    frontend.map_after(before, call.deadline).await;
+    accessor.map_after(before, call.deadline).await;
     Ok(Reply::ok(&listed.plans.iter().map(describe).collect()))
 }
 

@@ -27,12 +27,12 @@ pub(super) fn operation() -> openapi::Operation {
 }
 
 async fn recover(call: HttpCall<'_>) -> Result<Reply<GroupRecovery>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
+    let (accessor, deadline) = (call.accessor, call.deadline);
     let requested: GroupsRecover = body::parse_optional(&call.payload.read().await?)?;
     let groups = BTreeSet::from_iter(requested.groups);
     let lost_nodes = requested.lost_nodes.map(BTreeSet::from_iter);
     let is_confirmed = lost_nodes.is_some();
-    let done = frontend
+    let done = accessor
         .recover_groups(groups, lost_nodes, deadline)
         .await?;
     let report = done.map_err(|error| Problem::new(code(&error), error.to_string()))?;
@@ -48,11 +48,11 @@ pub(super) fn discard_operation() -> openapi::Operation {
 }
 
 async fn discard(call: HttpCall<'_>, named: &str) -> Result<Reply<SetAsideDiscarded>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
-    require(frontend, ClusterPrivilege::Admin, deadline).await?;
+    let (accessor, deadline) = (call.accessor, call.deadline);
+    require(accessor, ClusterPrivilege::Admin, deadline).await?;
     let map = call.views.system.map().ok_or_else(super::no_map)?;
     let node = super::stop::find(&map, named)?.0;
-    let done = frontend.discard_set_aside(node, deadline).await?;
+    let done = accessor.discard_set_aside(node, deadline).await?;
     done.map_err(|why| Problem::new(Code::Unavailable, format!("node {node}: {why}")))?;
     Ok(Reply::ok(&SetAsideDiscarded { node }))
 }

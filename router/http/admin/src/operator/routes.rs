@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::placement::SetRoute;
 use caucus_api::placement::operate::Operation;
 use caucus_http_types::ring::{RequestedRule, Route, RouteRule, RouteSet, Routes};
@@ -65,7 +65,7 @@ fn requested(wanted: &RouteSet) -> Result<Rule, Problem> {
 
 async fn routes(call: HttpCall<'_>) -> Result<Reply<Routes>, Problem> {
     let map = call.views.system.map().ok_or_else(seen::no_map)?;
-    Ok(described(map.rules(), &KeyNames::of(call.frontend)))
+    Ok(described(map.rules(), &KeyNames::of(call.accessor)))
 }
 
 async fn set(call: HttpCall<'_>) -> Result<Reply<Routes>, Problem> {
@@ -79,7 +79,7 @@ async fn remove(call: HttpCall<'_>) -> Result<Reply<Routes>, Problem> {
 
 /// Sets or removes a rule, and responds once the change is in effect.
 async fn change(call: HttpCall<'_>, rule: Option<Rule>) -> Result<Reply<Routes>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
+    let (accessor, deadline) = (call.accessor, call.deadline);
     let prefix = key::named(call.params, "prefix", "prefix64")?;
     let version = call.params.number("if_version", 0..=usize::MAX >> 1)?;
     let wanted = rule.map(|rule| RuleEntry {
@@ -89,7 +89,7 @@ async fn change(call: HttpCall<'_>, rule: Option<Rule>) -> Result<Reply<Routes>,
     let checked = Rules::new(0, wanted.iter().cloned().collect());
     let checked = checked.map_err(|error| Problem::new(Code::InvalidRequest, error.to_string()))?;
     if let Some(wanted) = &wanted {
-        check_tree(frontend, wanted, &checked, deadline).await?;
+        check_tree(accessor, wanted, &checked, deadline).await?;
     }
     let encoded = wanted.as_ref().map(wire::RuleEntry::from);
     let requested = Operation::SetRoute(SetRoute {
@@ -98,9 +98,9 @@ async fn change(call: HttpCall<'_>, rule: Option<Rule>) -> Result<Reply<Routes>,
         segments: encoded.as_ref().map_or(0, |encoded| encoded.segments),
         version: version.map(|version| version as u64),
     });
-    let operated = done(frontend.operate(requested, deadline).await)?;
-    let map = in_force(frontend, operated.change, deadline).await?;
-    let names = KeyNames::of(frontend);
+    let operated = done(accessor.operate(requested, deadline).await)?;
+    let map = in_force(accessor, operated.change, deadline).await?;
+    let names = KeyNames::of(accessor);
     if was_applied(map.rules(), operated.change, &prefix, wanted.as_ref())? {
         return Ok(described(map.rules(), &names));
     }
@@ -125,14 +125,14 @@ fn was_applied(
 
 /// Refuses a new rule that divides a ZooKeeper tree. `alone` holds only that rule.
 async fn check_tree(
-    frontend: &Frontend,
+    accessor: &Accessor,
     wanted: &RuleEntry,
     alone: &Rules,
     deadline: Instant,
 ) -> Result<(), Problem> {
     let (system, map) = (
-        frontend.as_system(),
-        frontend.map().ok_or_else(seen::no_map)?,
+        accessor.as_system(),
+        accessor.map().ok_or_else(seen::no_map)?,
     );
     let divides = system.divides_znode_tree(map.rules(), wanted, alone, deadline);
     match divides.await? {
@@ -146,13 +146,13 @@ async fn check_tree(
 
 /// Waits for a cluster map whose rules are at `version` or later.
 async fn in_force(
-    frontend: &Frontend,
+    accessor: &Accessor,
     version: u64,
     deadline: Instant,
 ) -> Result<Arc<ClusterMap>, Problem> {
-    let mut map = frontend.map().ok_or_else(seen::no_map)?;
+    let mut map = accessor.map().ok_or_else(seen::no_map)?;
     while map.rules().version() < version {
-        let next = frontend.map_after(map.epoch(), deadline).await;
+        let next = accessor.map_after(map.epoch(), deadline).await;
         map = next.ok_or_else(|| {
             let why = match map.pending().moves.is_empty() {
                 true => "the groups have not responded yet; repeat the request to get the result",

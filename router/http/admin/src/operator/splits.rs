@@ -81,13 +81,13 @@ async fn splits(call: HttpCall<'_>) -> Result<Reply<Splits>, Problem> {
     let map = call.views.system.map().ok_or_else(seen::no_map)?;
     Ok(Reply::ok(&Splits {
         auto: map.splits().is_auto,
-        directories: directories(&map, &KeyNames::of(call.frontend)),
+        directories: directories(&map, &KeyNames::of(call.accessor)),
         epoch: map.epoch().0,
     }))
 }
 
 async fn change(call: HttpCall<'_>) -> Result<Reply<SplitChanged>, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
+    let (accessor, deadline) = (call.accessor, call.deadline);
     let body = call.payload.read().await?;
     let mut request = requested(body::parse(&body)?)?;
     let prefix = request.prefix.clone();
@@ -95,17 +95,17 @@ async fn change(call: HttpCall<'_>) -> Result<Reply<SplitChanged>, Problem> {
     if request.action() == Action::Replace {
         // The dispatcher has checked the `rebalance` privilege, so the scan needs no read permission on the keys.
         let (system, map) = (
-            frontend.as_system(),
-            frontend.map().ok_or_else(seen::no_map)?,
+            accessor.as_system(),
+            accessor.map().ok_or_else(seen::no_map)?,
         );
         let chosen = system.choose_split_points(map, &prefix, deadline).await;
         request.points = chosen.map_err(no_points)?;
     }
     let operation = Operation::SetSplit(request);
-    let operated = done(frontend.operate(operation, deadline).await)?;
+    let operated = done(accessor.operate(operation, deadline).await)?;
     // After this wait, a read through this node shows the change.
     let before = Epoch(operated.epoch.saturating_sub(1));
-    let map = frontend.map_after(before, deadline).await;
+    let map = accessor.map_after(before, deadline).await;
     let mut response = SplitChanged {
         epoch: operated.epoch,
         level: operated.level,
@@ -120,7 +120,7 @@ async fn change(call: HttpCall<'_>) -> Result<Reply<SplitChanged>, Problem> {
     // The map may already show an abort or a later change, so the leader's target takes precedence.
     let accepted = Vec::from_iter(operated.split_target.iter().map(split_range));
     let accepted = Some(accepted).filter(|ranges| is_split && !ranges.is_empty());
-    if let (Some(ranges), Some(map)) = (accepted.or(changing), map.or_else(|| frontend.map())) {
+    if let (Some(ranges), Some(map)) = (accepted.or(changing), map.or_else(|| accessor.map())) {
         let vnode = map.splits().directory(&prefix).map(|it| it.vnode);
         let planned = SplitDirectory {
             vnode: vnode.unwrap_or_else(|| map.vnode(&prefix)),
@@ -130,7 +130,7 @@ async fn change(call: HttpCall<'_>) -> Result<Reply<SplitChanged>, Problem> {
             target: None,
         };
         let layout = planned.layout(map.owner(planned.vnode));
-        response.target = Some(describe_ranges(&layout, &KeyNames::of(frontend)));
+        response.target = Some(describe_ranges(&layout, &KeyNames::of(accessor)));
     }
     Ok(Reply::ok(&response).with_status(status))
 }

@@ -29,21 +29,21 @@ pub(super) fn reservation() -> openapi::Operation {
 }
 
 async fn check(call: HttpCall<'_>, named: &str) -> Result<Reply<SafeToStop>, Problem> {
-    let frontend = &call.views.system;
-    let node = find(&*frontend.map().ok_or_else(no_map)?, named)?;
-    verdict(node, frontend.reasons_not_to_stop(node).await)
+    let accessor = &call.views.system;
+    let node = find(&*accessor.map().ok_or_else(no_map)?, named)?;
+    verdict(node, accessor.reasons_not_to_stop(node).await)
 }
 
 async fn reserve(call: HttpCall<'_>, named: &str) -> Result<Reply<SafeToStop>, Problem> {
-    let (frontend, timeout) = (call.frontend, call.timeout(call.params)?);
+    let (accessor, timeout) = (call.accessor, call.timeout(call.params)?);
     let StopReservationRequest { seconds } = crate::body::parse(&call.payload.read().await?)?;
     if !STOP_RESERVATION_SECONDS.contains(&seconds) {
         let (min, max) = STOP_RESERVATION_SECONDS.into_inner();
         let detail = format!("`seconds` must be {min} to {max}");
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
-    let node = find(&*frontend.map().ok_or_else(no_map)?, named)?;
-    verdict(node, frontend.reserve_stop(node, seconds, timeout).await)
+    let node = find(&*accessor.map().ok_or_else(no_map)?, named)?;
+    verdict(node, accessor.reserve_stop(node, seconds, timeout).await)
 }
 
 fn verdict(

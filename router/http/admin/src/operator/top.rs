@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_activity::MissingReason;
 use caucus_api::placement::{Load, VnodeLoad};
 use caucus_http_types::activity::{Busy, BusyDirectory, BusyKey};
@@ -29,32 +29,32 @@ type Ranking = (Vec<Busy>, Vec<(NodeId, MissingReason)>);
 /// The body is a list, so a `Caucus-Warning` header names each node whose keys are missing.
 pub(super) async fn top(call: HttpCall<'_>) -> Result<Reply<Vec<Busy>>, Problem> {
     let rows = call.params.number("limit", 1..=ROWS_MAX)?.unwrap_or(ROWS);
-    let (frontend, names) = (&call.views.system, KeyNames::of(call.frontend));
-    let query = || ActivityQuery::begin(frontend, call.params);
+    let (accessor, names) = (&call.views.system, KeyNames::of(call.accessor));
+    let query = || ActivityQuery::begin(accessor, call.params);
     let (rows, missing) = match call.params.text("by")? {
-        None | Some("group") => (by_load(frontend, rows, groups).await?, Vec::new()),
-        Some("vnode") => (by_load(frontend, rows, vnodes).await?, Vec::new()),
+        None | Some("group") => (by_load(accessor, rows, groups).await?, Vec::new()),
+        Some("vnode") => (by_load(accessor, rows, vnodes).await?, Vec::new()),
         Some("directory") => directories(&query().await?, rows, &names).await,
         Some("key") => keys(&query().await?, rows, &names).await,
         Some(_) => return Err(impossible("by", "`group`, `vnode`, `directory` or `key`")),
     };
-    let mut answer = Reply::ok(&rows);
+    let mut response = Reply::ok(&rows);
     for (NodeId(node), _) in missing {
         let warning = format!("node {node} did not report its keys, so the ranking omits them");
         let warning = HeaderValue::try_from(warning).expect("the text is ASCII");
-        answer.headers_mut().append("caucus-warning", warning);
+        response.headers_mut().append("caucus-warning", warning);
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Ranks the load that the placement leader has recorded.
 async fn by_load(
-    frontend: &Frontend,
+    accessor: &Accessor,
     rows: usize,
     rank: fn(&ClusterMap, &Load, usize) -> Vec<Busy>,
 ) -> Result<Vec<Busy>, Problem> {
-    let map = frontend.map().ok_or_else(seen::no_map)?;
-    let load = frontend.load(Instant::now() + seen::REPORT_TIMEOUT).await;
+    let map = accessor.map().ok_or_else(seen::no_map)?;
+    let load = accessor.load(Instant::now() + seen::REPORT_TIMEOUT).await;
     let why = "the placement leader is not responding";
     let load = load.ok_or_else(|| Problem::new(Code::Unavailable, why))?;
     Ok(rank(&map, &load, rows))

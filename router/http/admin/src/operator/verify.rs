@@ -1,6 +1,6 @@
 //! Consistency checks: `POST /v1/groups/{g}/verify` starts one, and `GET /v1/groups/{g}/consistency` reports the result.
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::placement::ConsistencyCheck;
 use caucus_http_types::cluster::{self as shown, Consistency, NodeConsistency};
 use caucus_ring::GroupId;
@@ -12,7 +12,7 @@ use super::any_group;
 use crate::call::HttpCall;
 use crate::openapi::{Operation, get};
 use crate::problem::{Code, Problem};
-use crate::reply::{Answer, Reply};
+use crate::reply::{FullResponse, Reply};
 
 pub(super) fn view() -> Operation {
     let summary = "Returns the last consistency check of a group";
@@ -22,8 +22,8 @@ pub(super) fn view() -> Operation {
 }
 
 /// Responds as soon as the group's leader has accepted the check.
-pub(super) async fn start(call: HttpCall<'_>, named: &str) -> Result<Answer, Problem> {
-    let reply = describe(call.frontend, named, true, call.deadline).await?;
+pub(super) async fn start(call: HttpCall<'_>, named: &str) -> Result<FullResponse, Problem> {
+    let reply = describe(call.accessor, named, true, call.deadline).await?;
     Ok(reply.with_status(StatusCode::ACCEPTED).into())
 }
 
@@ -32,13 +32,13 @@ async fn consistency(call: HttpCall<'_>, named: &str) -> Result<Reply<Consistenc
 }
 
 async fn describe(
-    frontend: &Frontend,
+    accessor: &Accessor,
     named: &str,
     start: bool,
     deadline: Instant,
 ) -> Result<Reply<Consistency>, Problem> {
-    let group = any_group(frontend, named)?;
-    let nodes = frontend.consistency(GroupId(group), start, deadline).await;
+    let group = any_group(accessor, named)?;
+    let nodes = accessor.consistency(GroupId(group), start, deadline).await;
     let nodes = nodes.map_err(|error| match error {
         PlacementError::Unavailable { last } | PlacementError::NotSent(last) => {
             Problem::new(Code::Unavailable, last)

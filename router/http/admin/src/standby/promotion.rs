@@ -1,6 +1,6 @@
 //! The routes with which a standby changes its primary: its history hold, and the steps of a promotion.
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::standby::PrimaryDemoted;
 use caucus_follow::standby::PromotionStep;
 use caucus_follow::{FollowError, Ticket};
@@ -13,49 +13,49 @@ use super::{admit, encoded, problem, standby_id};
 use crate::call::HttpCall;
 use crate::payload::Payload;
 use crate::problem::{Code, Problem, invalid};
-use crate::reply::Answer;
+use crate::reply::FullResponse;
 
 /// The maximum size of a step, which every node receives as a part of the state.
 const STEP_BYTES_MAX: usize = 512 << 10;
 
-pub(super) async fn retain(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
-    admit(frontend, deadline).await?;
+pub(super) async fn retain(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
+    let (accessor, deadline) = (call.accessor, call.deadline);
+    admit(accessor, deadline).await?;
     let (standby, revision) = (standby_id(&call)?, call.params.revision()?);
-    frontend
+    accessor
         .retain_for_standby(standby, revision, deadline)
         .await?;
     Ok(encoded(&()))
 }
 
-pub(super) async fn demote(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
-    let follower = admit(frontend, deadline).await?;
+pub(super) async fn demote(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
+    let (accessor, deadline) = (call.accessor, call.deadline);
+    let follower = admit(accessor, deadline).await?;
     let PromotionStep { ticket, successor } = read_step(call.payload).await?;
-    if frontend.standby_history(deadline).await? != ticket.source_id {
+    if accessor.standby_history(deadline).await? != ticket.source_id {
         return Err(invalid(
             "the source is another cluster or has been restored",
         ));
     }
     let successor = successor.unwrap_or_default();
     let demoted = follower.demote(&ticket, &successor);
-    let revision = run(frontend, ("demote", &ticket), demoted, deadline).await?;
+    let revision = run(accessor, ("demote", &ticket), demoted, deadline).await?;
     Ok(encoded(&PrimaryDemoted { revision }))
 }
 
-pub(super) async fn reinstate(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
-    let follower = admit(frontend, deadline).await?;
+pub(super) async fn reinstate(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
+    let (accessor, deadline) = (call.accessor, call.deadline);
+    let follower = admit(accessor, deadline).await?;
     let ticket = read_step(call.payload).await?.ticket;
     follower.check_reinstatement(&ticket).map_err(problem)?;
     let reinstated = follower.reinstate(&ticket);
-    run(frontend, ("reinstate", &ticket), reinstated, deadline).await?;
+    run(accessor, ("reinstate", &ticket), reinstated, deadline).await?;
     Ok(encoded(&()))
 }
 
-pub(super) async fn hand_over(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let (frontend, deadline) = (call.frontend, call.deadline);
-    let follower = admit(frontend, deadline).await?;
+pub(super) async fn hand_over(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
+    let (accessor, deadline) = (call.accessor, call.deadline);
+    let follower = admit(accessor, deadline).await?;
     let PromotionStep { ticket, successor } = read_step(call.payload).await?;
     let successor = successor.unwrap_or_default();
     let is_affected = follower.check_hand_over(&ticket, &successor).await;
@@ -63,10 +63,10 @@ pub(super) async fn hand_over(call: HttpCall<'_>) -> Result<Answer, Problem> {
         return Ok(encoded(&()));
     }
     let handed_over = follower.hand_over(&ticket, successor);
-    run(frontend, ("hand_over", &ticket), handed_over, deadline).await?;
+    run(accessor, ("hand_over", &ticket), handed_over, deadline).await?;
     // After a forced promotion, the hold keeps the lost writes.
     if ticket.diverged_at == 0 {
-        frontend
+        accessor
             .retain_for_standby(ticket.follower, None, deadline)
             .await?;
     }
@@ -81,7 +81,7 @@ async fn read_step(payload: &mut Payload) -> Result<PromotionStep, Problem> {
 
 /// Runs a step with its audit line.
 async fn run<T>(
-    frontend: &Frontend,
+    accessor: &Accessor,
     (did, ticket): (&str, &Ticket),
     step: impl Future<Output = Result<T, FollowError>>,
     deadline: Instant,
@@ -91,7 +91,7 @@ async fn run<T>(
         "attempt": ticket.attempt,
         "forced": ticket.diverged_at > 0,
     });
-    let done = frontend.run_promotion_step((did, about), step, outcome_of, deadline);
+    let done = accessor.run_promotion_step((did, about), step, outcome_of, deadline);
     done.await?.map_err(|error| {
         let outcome = outcome_of(&error);
         let code = match outcome {

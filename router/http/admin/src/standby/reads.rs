@@ -16,12 +16,12 @@ use super::{admit, encoded, problem, standby_id};
 use crate::call::HttpCall;
 use crate::key;
 use crate::problem::{Code, Problem, invalid};
-use crate::reply::{Answer, Streamed};
+use crate::reply::{FullResponse, Streamed};
 
-pub(super) async fn head(call: HttpCall<'_>) -> Result<Answer, Problem> {
-    let follower = admit(call.frontend, call.deadline).await?;
+pub(super) async fn head(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
+    let follower = admit(call.accessor, call.deadline).await?;
     let standby = standby_id(&call)?;
-    let head = call.frontend.standby_head(call.deadline).await?;
+    let head = call.accessor.standby_head(call.deadline).await?;
     // The head has just refreshed the accounts, which contain the state.
     let head = follower.complete_head(head, standby).map_err(invalid)?;
     Ok(encoded(&head))
@@ -29,8 +29,8 @@ pub(super) async fn head(call: HttpCall<'_>) -> Result<Answer, Problem> {
 
 /// Returns the ID of the history, and fails if the request names another one.
 async fn history(call: &HttpCall<'_>) -> Result<String, Problem> {
-    admit(call.frontend, call.deadline).await?;
-    let id = call.frontend.standby_history(call.deadline).await?;
+    admit(call.accessor, call.deadline).await?;
+    let id = call.accessor.standby_history(call.deadline).await?;
     match call.params.text("history_id")? {
         Some(expected) if !expected.is_empty() && expected != id => {
             let why =
@@ -46,7 +46,7 @@ pub(super) async fn keys(call: HttpCall<'_>) -> Result<Streamed, Problem> {
     let revision = call.params.revision()?;
     let revision = revision.ok_or_else(|| invalid("`revision` is required"))?;
     let start = key::base64(call.params.get("from64").unwrap_or_default())?;
-    let entries = call.frontend.standby_keys(revision, start, call.deadline);
+    let entries = call.accessor.standby_keys(revision, start, call.deadline);
     let entries = entries.await?;
     Ok(streamed(&call, backup::MEDIA_TYPE, entries))
 }
@@ -55,20 +55,20 @@ pub(super) async fn changes(call: HttpCall<'_>) -> Result<Streamed, Problem> {
     let history = history(&call).await?;
     let after = call.params.number("after", 0..=usize::MAX >> 1)?;
     let after = Revision(after.ok_or_else(|| invalid("`after` is required"))? as u64);
-    let frames = call.frontend.standby_changes(after, history, call.deadline);
+    let frames = call.accessor.standby_changes(after, history, call.deadline);
     let frames = frames.await?;
     Ok(streamed(&call, MEDIA_TYPE, frames))
 }
 
-pub(super) async fn leases(call: HttpCall<'_>) -> Result<Answer, Problem> {
+pub(super) async fn leases(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     history(&call).await?;
-    Ok(encoded(&call.frontend.standby_leases(call.deadline).await?))
+    Ok(encoded(&call.accessor.standby_leases(call.deadline).await?))
 }
 
-pub(super) async fn retries(call: HttpCall<'_>) -> Result<Answer, Problem> {
+pub(super) async fn retries(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     history(&call).await?;
-    let follower = admit(call.frontend, call.deadline).await?;
-    let seal_key = call.frontend.allow_request_export(call.deadline).await?;
+    let follower = admit(call.accessor, call.deadline).await?;
+    let seal_key = call.accessor.allow_request_export(call.deadline).await?;
     let response = match call.params.get("from64").map(key::base64).transpose()? {
         Some(cursor) => follower.request_page(cursor).await.map(|it| encoded(&it)),
         None => follower.requests(seal_key).await.map(|it| encoded(&it)),
@@ -76,10 +76,10 @@ pub(super) async fn retries(call: HttpCall<'_>) -> Result<Answer, Problem> {
     response.map_err(problem)
 }
 
-pub(super) async fn accounts(call: HttpCall<'_>) -> Result<Answer, Problem> {
+pub(super) async fn accounts(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     history(&call).await?;
     let known = call.params.text("known")?.unwrap_or_default();
-    let accounts = call.frontend.standby_accounts(known, call.deadline);
+    let accounts = call.accessor.standby_accounts(known, call.deadline);
     Ok(encoded(&accounts.await?))
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::ConditionKind;
 use caucus_api::limits::REQUEST_BYTES_MAX;
 use caucus_api::shard::Record;
@@ -19,7 +19,7 @@ use super::path;
 use crate::call::{HttpCall, TIMEOUT};
 use crate::params::Params;
 use crate::problem::{Problem, invalid};
-use crate::reply::{self, Answer, Reply};
+use crate::reply::{self, FullResponse, Reply};
 use crate::{body, condition, kv, media, value};
 
 /// The maximum number of paths per publication.
@@ -40,7 +40,7 @@ pub(super) const PARAMS: &[&str] = &["timeout", "author", "comment", "if_version
 pub(super) const ROLLBACK_PARAMS: &[&str] =
     &["timeout", "author", "comment", "if_version", "rollback"];
 
-pub(super) async fn set(mut call: HttpCall<'_>, path: Path) -> Result<Answer, Problem> {
+pub(super) async fn set(mut call: HttpCall<'_>, path: Path) -> Result<FullResponse, Problem> {
     let params = call.checked_query(PARAMS)?;
     let (value, content_type, body) = read_value(&mut call).await?;
     one(call, &params, path, Edit::Set(value, content_type), &body).await
@@ -55,12 +55,12 @@ pub(super) async fn read_value(call: &mut HttpCall<'_>) -> Result<(Bytes, String
     Ok((value, content_type, body))
 }
 
-pub(super) async fn delete(call: HttpCall<'_>, path: Path) -> Result<Answer, Problem> {
+pub(super) async fn delete(call: HttpCall<'_>, path: Path) -> Result<FullResponse, Problem> {
     let params = call.checked_query(PARAMS)?;
     one(call, &params, path, Edit::Delete, b"").await
 }
 
-pub(super) async fn rollback(call: HttpCall<'_>, path: Path) -> Result<Answer, Problem> {
+pub(super) async fn rollback(call: HttpCall<'_>, path: Path) -> Result<FullResponse, Problem> {
     let params = call.checked_query(ROLLBACK_PARAMS)?;
     let version = params.number("rollback", 1..=usize::MAX >> 1)?;
     let version =
@@ -76,7 +76,7 @@ async fn one(
     path: Path,
     edit: Edit,
     content: &[u8],
-) -> Result<Answer, Problem> {
+) -> Result<FullResponse, Problem> {
     let deadline = call.deadline_of(params)?;
     let text = |name| Ok::<_, Problem>(params.text(name)?.unwrap_or_default().to_owned());
     let expect = expected(&call, params)?;
@@ -89,7 +89,7 @@ async fn one(
     let legacy = [content, &[0], call.query.text().as_bytes()];
     let name = call.idempotency_key_with_legacy(params, content, &legacy)?;
     let deletes = call.method() == Method::DELETE;
-    let published = config::publish(call.frontend, &publication, name, deadline).await?;
+    let published = config::publish(call.accessor, &publication, name, deadline).await?;
     let version = published
         .versions
         .first()
@@ -103,14 +103,14 @@ async fn one(
     if !deletes {
         reply::set_etag(reply.headers_mut(), version);
     }
-    let report = syntax_of(call.frontend, publication, deadline).await;
+    let report = syntax_of(call.accessor, publication, deadline).await;
     add_warnings(reply.headers_mut(), &report);
     Ok(reply.into())
 }
 
 /// Checks the files of a committed publication, so that a user without permission cannot occupy the parsers.
 async fn syntax_of(
-    frontend: &Frontend,
+    accessor: &Accessor,
     publication: Publication,
     deadline: Instant,
 ) -> SyntaxReport {
@@ -119,7 +119,7 @@ async fn syntax_of(
         Edit::Set(value, content_type) => Some((path, record_of(value, content_type))),
         Edit::Delete | Edit::Rollback(_) => None,
     }));
-    check_syntax(frontend, values, SYNTAX_WAIT_MAX, deadline).await
+    check_syntax(accessor, values, SYNTAX_WAIT_MAX, deadline).await
 }
 
 pub(super) fn record_of(value: Bytes, content_type: String) -> Record {
@@ -203,7 +203,7 @@ fn check_texts(publication: &Publication) -> Result<(), Problem> {
 }
 
 /// Handles `POST /v1/config`.
-pub(super) async fn publish(call: HttpCall<'_>) -> Result<Answer, Problem> {
+pub(super) async fn publish(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     let (_, deadline) = call.query(TIMEOUT)?;
     let body = call.payload.read().await?;
     let requested: shown::Publication<'_> = body::parse_any(&body)?;
@@ -237,7 +237,7 @@ pub(super) async fn publish(call: HttpCall<'_>) -> Result<Answer, Problem> {
         return Err(invalid("a path may appear only once in a publication"));
     }
     let name = call.idempotency_key(&body)?;
-    let published = config::publish(call.frontend, &publication, name, deadline).await?;
+    let published = config::publish(call.accessor, &publication, name, deadline).await?;
     let versions = published
         .versions
         .iter()
@@ -250,7 +250,7 @@ pub(super) async fn publish(call: HttpCall<'_>) -> Result<Answer, Problem> {
         revision: published.revision.0,
     };
     let mut reply = Reply::at(published.revision, &result);
-    let report = syntax_of(call.frontend, publication, deadline).await;
+    let report = syntax_of(call.accessor, publication, deadline).await;
     add_warnings(reply.headers_mut(), &report);
     Ok(reply.into())
 }

@@ -48,7 +48,7 @@ fn of_all() -> Vec<Operation> {
         .example(
             serde_json::json!({ "author": "ann", "set": [{ "path": "app/limit", "value": 42 }] }),
         )
-        .named()
+        .stores_idempotency_key()
         .returns::<PublicationResult>(200)
         .fails(CHANGES),
     ]
@@ -104,7 +104,7 @@ fn changes() -> Vec<Operation> {
     let change = |operation: Operation| {
         operation
             .conditional()
-            .named()
+            .stores_idempotency_key()
             .variant("schema", openapi::PreconditionUse::Evaluated)
             .fails(CHANGES)
     };

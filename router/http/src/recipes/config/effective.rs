@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_http_types::config::{
     self as shown, ConfigChanges, ConfigEffective, ConfigLayered, ConfigMessage, ConfigSnapshot,
     ConfigValue,
@@ -20,7 +20,7 @@ use crate::call::HttpCall;
 use crate::frames::{self, Frames, MessageSource};
 use crate::params::{self, Params};
 use crate::problem::{Problem, invalid};
-use crate::reply::{Answer, Reply, Streamed};
+use crate::reply::{FullResponse, Reply, Streamed};
 
 /// The maximum number of layers in an effective configuration.
 const LAYERS_MAX: usize = 16;
@@ -28,10 +28,10 @@ const LAYERS_MAX: usize = 16;
 pub(super) const PARAMS: &[&str] = &["timeout", "consistency", "effective", "raw"];
 pub(super) const WATCH_PARAMS: &[&str] = &["timeout", "consistency", "effective", "raw", "watch"];
 
-pub(super) async fn read(call: HttpCall<'_>) -> Result<Answer, Problem> {
+pub(super) async fn read(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
     let (params, deadline) = call.query(PARAMS)?;
     let (layers, form) = (layers(&params)?, ValueForm::requested(&params)?);
-    let merged = config::effective(call.frontend, &layers, read_point(&params)?, deadline);
+    let merged = config::effective(call.accessor, &layers, read_point(&params)?, deadline);
     let (merged, revision) = merged.await?;
     let entries = merged.into_iter().map(|(name, entry)| {
         let shown = form.entry(&entry);
@@ -71,7 +71,7 @@ fn layer(encoded: &str) -> Result<Path, Problem> {
 pub(super) async fn watch(call: HttpCall<'_>) -> Result<Streamed, Problem> {
     let (params, deadline) = call.query(WATCH_PARAMS)?;
     let mut stream = EffectiveStream {
-        frontend: call.frontend.clone(),
+        accessor: call.accessor.clone(),
         layers: layers(&params)?,
         form: ValueForm::requested(&params)?,
         watch: None,
@@ -83,7 +83,7 @@ pub(super) async fn watch(call: HttpCall<'_>) -> Result<Streamed, Problem> {
         Frames::requested(call.parts),
         None,
         call.shutdown,
-        call.frontend.until_unreadable(),
+        call.accessor.until_unreadable(),
         stream,
     ))
 }
@@ -93,7 +93,7 @@ type NamedEntries = Arc<Vec<(String, ConfigEntry)>>;
 /// A stream that sends the effective values in pages, then one message per publication that changes them. It cannot be
 /// resumed, because the effect of a change depends on the contents of all layers at that revision.
 struct EffectiveStream {
-    frontend: Frontend,
+    accessor: Accessor,
     layers: Vec<Path>,
     form: ValueForm,
     /// `None` after a compaction, until the watch has started again.
@@ -104,7 +104,7 @@ struct EffectiveStream {
 
 impl EffectiveStream {
     async fn open(&mut self, freshness: Freshness, deadline: Instant) -> Result<(), Problem> {
-        let watch = EffectiveWatch::open(&self.frontend, &self.layers, freshness, deadline).await?;
+        let watch = EffectiveWatch::open(&self.accessor, &self.layers, freshness, deadline).await?;
         self.unsent = Some((watch.entries()?, 0));
         self.watch = Some(watch);
         Ok(())
@@ -114,7 +114,7 @@ impl EffectiveStream {
 impl MessageSource for EffectiveStream {
     async fn next(&mut self, frames: &mut Frames) -> Result<(), Problem> {
         let (Some(watch), form) = (&mut self.watch, self.form) else {
-            let deadline = Instant::now() + self.frontend.options().timeout;
+            let deadline = Instant::now() + self.accessor.options().timeout;
             // The box keeps this large future out of the memory of an idle stream.
             return Box::pin(self.open(Freshness::Latest, deadline)).await;
         };

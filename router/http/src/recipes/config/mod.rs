@@ -46,7 +46,7 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, 
     let decoded = percent_decode(rest.unwrap_or_default())?;
     let text = std::str::from_utf8(&decoded).map_err(|_| bad_path())?;
     if text.is_empty() {
-        let answer = match *call.method() {
+        let response = match *call.method() {
             Method::POST => change::publish(call).await,
             Method::GET if call.query.selects("effective") && call.query.selects("watch") => {
                 return effective::watch(call).await.map(reply::streamed);
@@ -59,7 +59,7 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, 
                 .map(Into::into),
             _ => Err(Problem::method_not_allowed("GET, HEAD, POST")),
         };
-        return answer.map(reply::whole);
+        return response.map(reply::whole);
     }
     let path = Path::parse(text).ok_or_else(bad_path)?;
     if call.query.selects("policy") {
@@ -68,7 +68,7 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, 
     if call.query.selects("schema") {
         return schema::handle(call, &path).await.map(reply::whole);
     }
-    let answer = match (call.method().as_str(), path.is_value()) {
+    let response = match (call.method().as_str(), path.is_value()) {
         ("GET", _) if call.query.selects("watch") => {
             return watch::begin(call, path).await.map(reply::streamed);
         }
@@ -87,7 +87,7 @@ pub(crate) async fn handle(call: HttpCall<'_>) -> Result<Response<reply::Body>, 
              form `namespace/name`",
         )),
     };
-    answer.map(reply::whole)
+    response.map(reply::whole)
 }
 
 /// Parses the path of a value in a request body.

@@ -17,7 +17,7 @@ use crate::condition::{PreconditionResult, ReadConditions};
 use crate::kv::raw_record;
 use crate::params::{Params, impossible};
 use crate::problem::{Problem, invalid};
-use crate::reply::{self, Answer, Reply};
+use crate::reply::{self, FullResponse, Reply};
 use crate::serializable::freshness;
 
 /// The maximum number of values or versions per page.
@@ -58,7 +58,7 @@ pub(super) fn read_point(params: &Params<'_>) -> Result<ReadPoint, Problem> {
 }
 
 /// Returns the current value or a given version. The version is the ETag.
-pub(super) async fn one(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
+pub(super) async fn one(call: HttpCall<'_>, path: &Path) -> Result<FullResponse, Problem> {
     let (params, deadline) = call.query(ONE_PARAMS)?;
     let condition = ReadConditions::parse(&call.parts.headers)?;
     let (point, raw, form) = (
@@ -66,32 +66,32 @@ pub(super) async fn one(call: HttpCall<'_>, path: &Path) -> Result<Answer, Probl
         params.flag("raw")?,
         ValueForm::Embedded,
     );
-    let (answer, version, revision) = match params.number("version", 1..=usize::MAX >> 1)? {
+    let (response, version, revision) = match params.number("version", 1..=usize::MAX >> 1)? {
         None => {
-            let (entry, revision) = config::get(call.frontend, path, point, deadline).await?;
+            let (entry, revision) = config::get(call.accessor, path, point, deadline).await?;
             let Some(entry) = entry else {
                 return Ok(no_value(path, revision));
             };
-            let answer = match raw {
+            let response = match raw {
                 true => raw_record(entry.record, false),
                 false => Reply::ok(&form.entry(&entry)).into(),
             };
-            (answer, entry.meta.map(|meta| meta.version), revision)
+            (response, entry.meta.map(|meta| meta.version), revision)
         }
         Some(version) => {
-            let found = config::version(call.frontend, path, version as u64, point, deadline);
+            let found = config::version(call.accessor, path, version as u64, point, deadline);
             let (config::ConfigVersion { meta, record }, revision) = found.await?;
-            let answer = match (record, raw) {
+            let response = match (record, raw) {
                 (Some(record), true) => raw_record(record, false),
                 (Some(record), false) => Reply::ok(&form.value(path, &record, Some(&meta))).into(),
                 (None, true) => return Ok(no_value(path, revision)),
                 (None, false) => Reply::ok(&shown_deletion(path, &meta)).into(),
             };
-            (answer, Some(meta.version), revision)
+            (response, Some(meta.version), revision)
         }
     };
-    let mut answer = match condition.judge(version) {
-        PreconditionResult::Answer => answer,
+    let mut response = match condition.judge(version) {
+        PreconditionResult::Response => response,
         PreconditionResult::NotModified => reply::empty(StatusCode::NOT_MODIFIED),
         PreconditionResult::Failed => {
             let path = path.to_string();
@@ -99,27 +99,27 @@ pub(super) async fn one(call: HttpCall<'_>, path: &Path) -> Result<Answer, Probl
             return Err(Error::OtherVersion { path, found }.into());
         }
     };
-    reply::set_revision(answer.headers_mut(), revision);
+    reply::set_revision(response.headers_mut(), revision);
     if let Some(version) = version {
-        reply::set_etag(answer.headers_mut(), version);
+        reply::set_etag(response.headers_mut(), version);
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Returns a 404 response with a revision, from which a client can tell whether its own copy of the value is newer.
-fn no_value(path: &Path, revision: Revision) -> Answer {
-    let mut answer = Problem::from(Error::NotFound(path.to_string())).into_response();
-    reply::set_revision(answer.headers_mut(), revision);
-    answer
+fn no_value(path: &Path, revision: Revision) -> FullResponse {
+    let mut response = Problem::from(Error::NotFound(path.to_string())).into_response();
+    reply::set_revision(response.headers_mut(), revision);
+    response
 }
 
-pub(super) async fn history(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
+pub(super) async fn history(call: HttpCall<'_>, path: &Path) -> Result<FullResponse, Problem> {
     let (params, deadline) = call.query(HISTORY_PARAMS)?;
     let limit = params.number("limit", 1..=PAGE_MAX)?;
     let limit = limit.unwrap_or(PAGE_DEFAULT);
     let before = params.number("before", 1..=usize::MAX >> 1)?.unwrap_or(0);
     let point = read_point(&params)?;
-    let found = config::history(call.frontend, path, before as u64, limit, point, deadline);
+    let found = config::history(call.accessor, path, before as u64, limit, point, deadline);
     let (versions, more, revision) = found.await?;
     let body = ConfigHistory {
         path: path.to_string(),
@@ -129,7 +129,7 @@ pub(super) async fn history(call: HttpCall<'_>, path: &Path) -> Result<Answer, P
     Ok(Reply::at(revision, &body).into())
 }
 
-pub(super) async fn diff(call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
+pub(super) async fn diff(call: HttpCall<'_>, path: &Path) -> Result<FullResponse, Problem> {
     let (params, deadline) = call.query(DIFF_PARAMS)?;
     let between = params.text("diff")?.unwrap_or_default();
     let versions = between.split_once("..").and_then(|(from, to)| {
@@ -138,8 +138,8 @@ pub(super) async fn diff(call: HttpCall<'_>, path: &Path) -> Result<Answer, Prob
     });
     let (from, to) = versions.ok_or_else(|| impossible("diff", "two versions, as in `2..5`"))?;
     let point = read_point(&params)?;
-    let (before, _) = config::version(call.frontend, path, from, point, deadline).await?;
-    let (after, revision) = config::version(call.frontend, path, to, point, deadline).await?;
+    let (before, _) = config::version(call.accessor, path, from, point, deadline).await?;
+    let (after, revision) = config::version(call.accessor, path, to, point, deadline).await?;
     let difference = config::compare(before.record, after.record, deadline).await?;
     let mut body = ConfigDifferences {
         path: path.to_string(),
@@ -175,12 +175,12 @@ pub(super) fn page(params: &Params<'_>, prefix: &Path) -> Result<(Option<Path>, 
     Ok((after, limit.unwrap_or(PAGE_DEFAULT)))
 }
 
-pub(super) async fn list(call: HttpCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
+pub(super) async fn list(call: HttpCall<'_>, prefix: &Path) -> Result<FullResponse, Problem> {
     let (params, deadline) = call.query(LIST_PARAMS)?;
     let (after, limit) = page(&params, prefix)?;
     let (point, form) = (read_point(&params)?, ValueForm::requested(&params)?);
     let listed = config::list(
-        call.frontend,
+        call.accessor,
         prefix,
         after.as_ref(),
         limit,
@@ -196,7 +196,7 @@ pub(super) async fn list(call: HttpCall<'_>, prefix: &Path) -> Result<Answer, Pr
     Ok(Reply::at(listed.revision, &body).into())
 }
 
-pub(super) async fn search(call: HttpCall<'_>, prefix: &Path) -> Result<Answer, Problem> {
+pub(super) async fn search(call: HttpCall<'_>, prefix: &Path) -> Result<FullResponse, Problem> {
     let (params, deadline) = call.query(SEARCH_PARAMS)?;
     let (after, limit) = page(&params, prefix)?;
     let (text, point) = (
@@ -204,7 +204,7 @@ pub(super) async fn search(call: HttpCall<'_>, prefix: &Path) -> Result<Answer, 
         read_point(&params)?,
     );
     let page = (after.as_ref(), limit);
-    let found = config::search(call.frontend, prefix, text, page, point, deadline).await?;
+    let found = config::search(call.accessor, prefix, text, page, point, deadline).await?;
     let body = ConfigPaths {
         paths: found.paths.iter().map(Path::to_string).collect(),
         next: found.next.as_ref().map(Path::to_string),
@@ -213,7 +213,7 @@ pub(super) async fn search(call: HttpCall<'_>, prefix: &Path) -> Result<Answer, 
     Ok(Reply::at(found.revision, &body).into())
 }
 
-pub(super) async fn policy(mut call: HttpCall<'_>, path: &Path) -> Result<Answer, Problem> {
+pub(super) async fn policy(mut call: HttpCall<'_>, path: &Path) -> Result<FullResponse, Problem> {
     let (params, deadline) = call.query(match *call.method() {
         Method::GET => POLICY_READ_PARAMS,
         _ => POLICY_PARAMS,
@@ -222,9 +222,9 @@ pub(super) async fn policy(mut call: HttpCall<'_>, path: &Path) -> Result<Answer
     if path.to_string() != path.namespace() {
         return Err(invalid("a policy applies only to a whole namespace"));
     }
-    let (frontend, namespace) = (call.frontend, path.namespace());
+    let (accessor, namespace) = (call.accessor, path.namespace());
     let (policy, revision) = match *call.method() {
-        Method::GET => config::policy(frontend, namespace, point, deadline).await?,
+        Method::GET => config::policy(accessor, namespace, point, deadline).await?,
         Method::PUT => {
             let (requested, _) = call.json::<PolicyBody>().await?;
             let versions_max = requested.versions_max;
@@ -233,7 +233,7 @@ pub(super) async fn policy(mut call: HttpCall<'_>, path: &Path) -> Result<Answer
                 age_seconds_max: requested.age_seconds_max,
             };
             check_count("versions_max", policy.versions_max, VERSIONS_MAX)?;
-            let revision = config::set_policy(frontend, namespace, &policy, deadline).await?;
+            let revision = config::set_policy(accessor, namespace, &policy, deadline).await?;
             (policy, revision)
         }
         _ => return Err(Problem::method_not_allowed("GET, PUT")),

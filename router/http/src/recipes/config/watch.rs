@@ -26,16 +26,16 @@ const MISSING_SLASH: &str =
 
 pub(super) async fn begin(call: HttpCall<'_>, path: Path) -> Result<Streamed, Problem> {
     let (params, deadline) = call.query(PARAMS)?;
-    let (frontend, form) = (call.frontend, ValueForm::requested(&params)?);
+    let (accessor, form) = (call.accessor, ValueForm::requested(&params)?);
     let freshness = state_freshness(&params, call.parts)?;
     let resumed = match frames::last_event_id(call.parts)?.map(Revision) {
         // An ID from the future belongs to another store, so ignore it.
-        Some(last) => (last <= frontend.granted(deadline).await?).then_some(last),
+        Some(last) => (last <= accessor.granted(deadline).await?).then_some(last),
         None => None,
     };
     let watch = match resumed {
-        Some(last) => ConfigWatch::open(frontend, &path, last, deadline).await?,
-        None => ConfigWatch::open_for_snapshot(frontend, &path, freshness, deadline).await?,
+        Some(last) => ConfigWatch::open(accessor, &path, last, deadline).await?,
+        None => ConfigWatch::open_for_snapshot(accessor, &path, freshness, deadline).await?,
     };
     let point = ReadPoint {
         freshness,
@@ -43,19 +43,19 @@ pub(super) async fn begin(call: HttpCall<'_>, path: Path) -> Result<Streamed, Pr
     };
     // The warning is only a hint, so the watch starts even if the check fails.
     let lacks_slash = resumed.is_none()
-        && Box::pin(config::is_only_prefix(frontend, &path, point, deadline))
+        && Box::pin(config::is_only_prefix(accessor, &path, point, deadline))
             .await
             .unwrap_or(false);
     let watching = Watching {
         watch,
         form,
-        timeout: frontend.options().timeout,
+        timeout: accessor.options().timeout,
         state: resumed.is_none().then(|| State {
             lacks_slash,
             ..State::default()
         }),
     };
-    let (frames, unreadable) = (Frames::requested(call.parts), frontend.until_unreadable());
+    let (frames, unreadable) = (Frames::requested(call.parts), accessor.until_unreadable());
     let mut response = frames::respond(frames, None, call.shutdown, unreadable, watching);
     if lacks_slash {
         let warning = HeaderValue::from_static(MISSING_SLASH);

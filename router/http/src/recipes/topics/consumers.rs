@@ -14,7 +14,7 @@ use super::messages::{page_limits, shown_message, shown_page};
 use super::{begin_of, generation};
 use crate::call::{self, HttpCall, check_count, wait};
 use crate::problem::{Code, Problem, invalid};
-use crate::reply::{self, Answer, Reply};
+use crate::reply::{self, FullResponse, Reply};
 use crate::retries::ClientDisconnect;
 
 /// The maximum visibility timeout in seconds.
@@ -22,12 +22,12 @@ const VISIBLE_S_MAX: f64 = 43_200.0;
 const VISIBLE_S_DEFAULT: f64 = 30.0;
 
 pub(super) async fn list(call: HttpCall<'_>, topic: &str) -> Result<Reply<Consumers>, Problem> {
-    let (consumers, next) = topics::consumers(call.frontend, topic, call.deadline).await?;
+    let (consumers, next) = topics::consumers(call.accessor, topic, call.deadline).await?;
     let consumers = consumers
         .iter()
         .map(|(name, it)| shown(name, it, next))
         .collect();
-    Ok(Reply::at(call.frontend.highest(), &Consumers { consumers }))
+    Ok(Reply::at(call.accessor.highest(), &Consumers { consumers }))
 }
 
 fn shown(name: &str, consumer: &Consumer, next: u64) -> shown::Consumer {
@@ -46,9 +46,9 @@ pub(super) async fn get(
     topic: &str,
     name: &str,
 ) -> Result<Reply<shown::Consumer>, Problem> {
-    let (consumer, next) = topics::consumer(call.frontend, topic, name, call.deadline).await?;
+    let (consumer, next) = topics::consumer(call.accessor, topic, name, call.deadline).await?;
     let consumer = shown(name, &consumer, next);
-    Ok(Reply::at(call.frontend.highest(), &consumer))
+    Ok(Reply::at(call.accessor.highest(), &consumer))
 }
 
 pub(super) async fn create(
@@ -64,14 +64,18 @@ pub(super) async fn create(
             begin_of(text.as_deref().unwrap_or(json).as_bytes())?
         }
     };
-    let created = topics::create_consumer(call.frontend, topic, name, from, shared, call.deadline);
+    let created = topics::create_consumer(call.accessor, topic, name, from, shared, call.deadline);
     let (consumer, next) = created.await?;
-    let reply = Reply::at(call.frontend.highest(), &shown(name, &consumer, next));
+    let reply = Reply::at(call.accessor.highest(), &shown(name, &consumer, next));
     Ok(reply.with_status(StatusCode::CREATED))
 }
 
-pub(super) async fn remove(call: HttpCall<'_>, topic: &str, name: &str) -> Result<Answer, Problem> {
-    topics::remove_consumer(call.frontend, topic, name, call.deadline).await?;
+pub(super) async fn remove(
+    call: HttpCall<'_>,
+    topic: &str,
+    name: &str,
+) -> Result<FullResponse, Problem> {
+    topics::remove_consumer(call.accessor, topic, name, call.deadline).await?;
     Ok(reply::empty(StatusCode::NO_CONTENT))
 }
 
@@ -81,7 +85,7 @@ pub(super) async fn messages(
     name: &str,
 ) -> Result<Reply<Messages>, Problem> {
     let limits = page_limits(&call)?;
-    let read = topics::unacknowledged(call.frontend, topic, name, limits, call.deadline);
+    let read = topics::unacknowledged(call.accessor, topic, name, limits, call.deadline);
     let (page, skipped) = read.await?;
     Ok(shown_page(&call, &page, skipped))
 }
@@ -103,7 +107,7 @@ pub(super) async fn ack(
     };
     let generation = generation(&call)?.unwrap_or_default();
     let consumer =
-        topics::ack(call.frontend, topic, name, range, generation, call.deadline).await?;
+        topics::ack(call.accessor, topic, name, range, generation, call.deadline).await?;
     Ok(acked(&call, &consumer))
 }
 
@@ -115,7 +119,7 @@ pub(super) async fn seek(
     let (ConsumerSeek { offset }, _) = call.json().await?;
     let generation = generation(&call)?.unwrap_or_default();
     let consumer = topics::seek(
-        call.frontend,
+        call.accessor,
         topic,
         name,
         offset,
@@ -128,7 +132,7 @@ pub(super) async fn seek(
 
 fn acked(call: &HttpCall<'_>, consumer: &Consumer) -> Reply<ConsumerPosition> {
     let acked = consumer.acked;
-    Reply::at(call.frontend.highest(), &ConsumerPosition { acked })
+    Reply::at(call.accessor.highest(), &ConsumerPosition { acked })
 }
 
 pub(super) async fn fetch(
@@ -153,7 +157,7 @@ pub(super) async fn fetch(
     let request = (&requested.member[..], count as u64, visible);
     let disconnect = ClientDisconnect::of(call.parts).0;
     let waiting = (until, &disconnect);
-    let fetched = topics::fetch(call.frontend, topic, name, request, waiting, timeout).await?;
+    let fetched = topics::fetch(call.accessor, topic, name, request, waiting, timeout).await?;
     if fetched.messages.is_empty() && disconnect.is_cancelled() {
         // An error is not recorded, so a retry waits for messages again.
         return Err(Problem::new(
@@ -166,5 +170,5 @@ pub(super) async fn fetch(
         times: fetched.times,
         skipped: fetched.skipped,
     };
-    Ok(Reply::at(call.frontend.highest(), &fetched))
+    Ok(Reply::at(call.accessor.highest(), &fetched))
 }

@@ -73,14 +73,14 @@ fn of_messages() -> Vec<Operation> {
         .query(TIMEOUT)
         .takes::<TopicPublish<'_>>()
         .example(json!({ "messages": [{ "value": "hello" }, { "key": "a", "value": 7 }] }))
-        .named()
+        .stores_idempotency_key()
         .creates()
         .fails(&[Code::BadContentType]),
         openapi::post("publish_message", one, "Publishes the body as one message")
             .handler(messages::publish_one)
             .query(&["timeout", "key"])
             .takes_value()
-            .named()
+            .stores_idempotency_key()
             .creates(),
         from(subscribe).streams_of::<TopicEvent>().fails(OFFSETS),
     ]

@@ -51,7 +51,7 @@ pub(super) async fn publish_many(
     let messages = messages.map(|message| checked(message, &body));
     let messages: Result<Vec<Message>, Problem> = messages.collect();
     let name = call.idempotency_key(&body)?;
-    let published = topics::publish(call.frontend, topic, messages?, name, call.deadline).await?;
+    let published = topics::publish(call.accessor, topic, messages?, name, call.deadline).await?;
     Ok(shown_publication(&published))
 }
 
@@ -71,7 +71,7 @@ pub(super) async fn publish_one(
         content_type: content_type.to_owned(),
     };
     let published =
-        topics::publish(call.frontend, topic, vec![message], name, call.deadline).await?;
+        topics::publish(call.accessor, topic, vec![message], name, call.deadline).await?;
     Ok(shown_publication(&published))
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn page(call: HttpCall<'_>, topic: &str) -> Result<Reply<Messag
     let from = begin(call.params)?.unwrap_or(StartOffset::First);
     let limits = page_limits(&call)?;
     let named = generation(&call)?.unwrap_or_default();
-    let mut page = topics::page(call.frontend, topic, from, named, limits, call.deadline).await?;
+    let mut page = topics::page(call.accessor, topic, from, named, limits, call.deadline).await?;
     if let Some(key) = call.params.get("key") {
         page.messages.retain(|stored| stored.message.key == *key);
     }
@@ -109,7 +109,7 @@ pub(super) fn shown_page(call: &HttpCall<'_>, page: &TopicPage, skipped: u64) ->
         generation: page.generation.0,
         skipped,
     };
-    Reply::at(call.frontend.highest(), &shown)
+    Reply::at(call.accessor.highest(), &shown)
 }
 
 pub(super) fn shown_message(stored: &StoredMessage) -> shown::MessageInfo {

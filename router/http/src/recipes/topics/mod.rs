@@ -13,7 +13,7 @@ use crate::condition;
 use crate::idempotency::GENERATION;
 use crate::params::{Params, impossible};
 use crate::problem::Problem;
-use crate::reply::{self, Answer, Reply};
+use crate::reply::{self, FullResponse, Reply};
 
 pub(crate) use self::described::operations;
 
@@ -25,19 +25,19 @@ async fn set(mut call: HttpCall<'_>, topic: &str) -> Result<Reply<Topic>, Proble
         bytes_max: retention.bytes_max,
         age_seconds_max: retention.age_seconds_max,
     };
-    let set = topics::set_policy(call.frontend, topic, policy, must_exist, call.deadline).await?;
+    let set = topics::set_policy(call.accessor, topic, policy, must_exist, call.deadline).await?;
     set.ok_or_else(|| condition::wrong_existence(must_exist == Some(false)))?;
     caucus_access::changes::record();
     show(call, topic).await
 }
 
-async fn remove(call: HttpCall<'_>, topic: &str) -> Result<Answer, Problem> {
-    let revision = topics::remove(call.frontend, topic, call.deadline).await?;
+async fn remove(call: HttpCall<'_>, topic: &str) -> Result<FullResponse, Problem> {
+    let revision = topics::remove(call.accessor, topic, call.deadline).await?;
     Ok(reply::done_at(revision))
 }
 
 async fn show(call: HttpCall<'_>, topic: &str) -> Result<Reply<Topic>, Problem> {
-    let status = topics::show(call.frontend, topic, call.deadline).await?;
+    let status = topics::show(call.accessor, topic, call.deadline).await?;
     let shown = Topic {
         topic: topic.to_owned(),
         generation: status.generation.0,
@@ -50,7 +50,7 @@ async fn show(call: HttpCall<'_>, topic: &str) -> Result<Reply<Topic>, Problem> 
             age_seconds_max: status.policy.age_seconds_max,
         },
     };
-    Ok(Reply::at(call.frontend.highest(), &shown))
+    Ok(Reply::at(call.accessor.highest(), &shown))
 }
 
 /// Returns the generation to which the request's offsets belong, if the client names one.

@@ -18,7 +18,7 @@ pub(super) async fn begin_as(
     topic: &str,
     name: &str,
 ) -> Result<Streamed, Problem> {
-    let (consumer, _) = topics::consumer(call.frontend, topic, name, call.deadline).await?;
+    let (consumer, _) = topics::consumer(call.accessor, topic, name, call.deadline).await?;
     if consumer.shared {
         let why = "a shared consumer must use `fetch`";
         return Err(Error::Kind(why).into());
@@ -29,7 +29,7 @@ pub(super) async fn begin_as(
         offset: resumed(&call)?.unwrap_or(stored),
     };
     let subscription =
-        Subscription::resume(call.frontend, topic, position, stored, call.deadline).await?;
+        Subscription::resume(call.accessor, topic, position, stored, call.deadline).await?;
     Ok(stream(&call, subscription))
 }
 
@@ -40,9 +40,9 @@ pub(super) async fn begin_at(call: HttpCall<'_>, topic: &str) -> Result<Streamed
         (Some(offset), _, _) | (None, StartOffset::Offset(offset), Some(_)) => {
             let generation = generation.unwrap_or_default();
             let position = TopicPosition { generation, offset };
-            Subscription::resume(call.frontend, topic, position, 0, call.deadline).await?
+            Subscription::resume(call.accessor, topic, position, 0, call.deadline).await?
         }
-        (None, _, _) => Subscription::open(call.frontend, topic, from, call.deadline).await?,
+        (None, _, _) => Subscription::open(call.accessor, topic, from, call.deadline).await?,
     };
     Ok(stream(&call, subscription))
 }
@@ -66,7 +66,7 @@ fn stream(call: &HttpCall<'_>, subscription: Subscription) -> Streamed {
         frames,
         None,
         call.shutdown,
-        call.frontend.until_unreadable(),
+        call.accessor.until_unreadable(),
         subscribed,
     )
 }

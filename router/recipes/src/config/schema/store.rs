@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use caucus_access::{ExecutedTxn, Frontend, LatchedUpdate};
+use caucus_access::{Accessor, ExecutedTxn, LatchedUpdate};
 use caucus_api::range::successor;
 use caucus_api::shard::compare::{Relation, Target};
 use caucus_api::shard::{Compare, Put, RangeRead, Record, Span};
@@ -65,7 +65,7 @@ impl Schemas {
     /// Validates each value against the schemas that apply to it.
     pub(in crate::config) async fn validate(
         &self,
-        frontend: &Frontend,
+        accessor: &Accessor,
         values: &[(Path, Record)],
         deadline: Instant,
     ) -> Result<(), Error> {
@@ -73,25 +73,25 @@ impl Schemas {
         for (path, schema) in &self.0 {
             let found = schema.as_ref().map(|it| job(path, &it.value, values));
             let found = found.filter(|job| !job.documents.is_empty());
-            match frontend.may_see_key(&path.schema()) {
+            match accessor.may_see_key(&path.schema()) {
                 true => readable.extend(found),
                 false => hidden.extend(found),
             }
         }
-        worker::validate(frontend, readable, deadline).await?;
-        worker::validate(frontend, hidden, deadline)
+        worker::validate(accessor, readable, deadline).await?;
+        worker::validate(accessor, hidden, deadline)
             .await
             .map_err(without_schema)
     }
 
     async fn read(
-        frontend: &Frontend,
+        accessor: &Accessor,
         path: &Path,
         deadline: Instant,
     ) -> Result<(Schemas, Revision), Error> {
         let schemas = Schemas::of([path]);
         let steps = schemas.reads();
-        let mut done = frontend.execute(steps, None, deadline).await?;
+        let mut done = accessor.execute(steps, None, deadline).await?;
         Ok((schemas.with_results(&mut done, 0), done.store))
     }
 }
@@ -137,11 +137,11 @@ fn job(path: &Path, schema: &Bytes, values: &[(Path, Record)]) -> Job {
 
 /// Returns a path's own schema, or else the schema of its name in all layers, with the path of that schema.
 pub async fn get(
-    frontend: &Frontend,
+    accessor: &Accessor,
     path: &Path,
     deadline: Instant,
 ) -> Result<(Path, Record, Revision), Error> {
-    let (schemas, revision) = Schemas::read(frontend, path, deadline).await?;
+    let (schemas, revision) = Schemas::read(accessor, path, deadline).await?;
     let found = schemas
         .0
         .into_iter()
@@ -153,7 +153,7 @@ pub async fn get(
 
 /// Lists the path and the revision of the schemas under a prefix, and returns whether more follow.
 pub async fn list(
-    frontend: &Frontend,
+    accessor: &Accessor,
     prefix: &Path,
     after: Option<&Path>,
     limit: usize,
@@ -170,7 +170,7 @@ pub async fn list(
         uncounted: true,
         ..RangeRead::default()
     });
-    let mut done = frontend.execute(steps, None, deadline).await?;
+    let mut done = accessor.execute(steps, None, deadline).await?;
     let items = done.ranged(0).items;
     let more = items.len() > limit;
     let schemas = items.into_iter().take(limit).filter_map(|item| {
@@ -182,27 +182,27 @@ pub async fn list(
 
 /// Validates a value without publishing it, and returns the number of schemas that apply.
 pub async fn validate(
-    frontend: &Frontend,
+    accessor: &Accessor,
     path: &Path,
     value: Record,
     deadline: Instant,
 ) -> Result<(usize, Revision), Error> {
-    let (schemas, revision) = Schemas::read(frontend, path, deadline).await?;
+    let (schemas, revision) = Schemas::read(accessor, path, deadline).await?;
     schemas
-        .validate(frontend, &[(path.clone(), value)], deadline)
+        .validate(accessor, &[(path.clone(), value)], deadline)
         .await?;
     Ok((schemas.0.values().flatten().count(), revision))
 }
 
 /// Queues a change of a schema with the publications in its scope.
-fn start_update(frontend: &Frontend, path: &Path, deadline: Instant) -> LatchedUpdate {
+fn start_update(accessor: &Accessor, path: &Path, deadline: Instant) -> LatchedUpdate {
     let scope = (path.schema_scope().newest(), LatchMode::Exclusive);
-    frontend.update_of_all(vec![path.schema()], vec![scope], deadline)
+    accessor.update_of_all(vec![path.schema()], vec![scope], deadline)
 }
 
 /// Sets a schema. The current values must match it, unless `force` is set. `expect` tests the old schema's revision.
 pub async fn set(
-    frontend: &Frontend,
+    accessor: &Accessor,
     path: &Path,
     schema: Bytes,
     expect: Option<&Expect>,
@@ -215,7 +215,7 @@ pub async fn set(
         content_type: "application/json".to_owned(),
         ..Put::default()
     };
-    let mut update = start_update(frontend, path, deadline);
+    let mut update = start_update(accessor, path, deadline);
     while update.next_attempt().await {
         // The read comes first, so that a user without permission cannot occupy the validator.
         let old = expected_revision(update.reader(), &key, expect, deadline).await?;
@@ -226,16 +226,16 @@ pub async fn set(
             admission: Admission::New,
             ..job(path, &schema, &[])
         };
-        worker::validate(frontend, vec![new], deadline).await?;
+        worker::validate(accessor, vec![new], deadline).await?;
         let mut txn = TxnBuilder::new()
             .if_changed(&key, old)
             .put(&key, put.clone())
             .build();
         if !force {
             txn.compares
-                .push(validate_current(frontend, path, &schema, deadline).await?);
+                .push(validate_current(accessor, path, &schema, deadline).await?);
         }
-        let transacted = frontend.txn(txn, None, deadline).await?;
+        let transacted = accessor.txn(txn, None, deadline).await?;
         let done = ExecutedTxn::new(transacted, false)?.possible()?;
         if done.held {
             return Ok(done.revision);
@@ -246,18 +246,18 @@ pub async fn set(
 
 /// Validates the current values against a new schema. The returned comparison fails if a value is written afterwards.
 async fn validate_current(
-    frontend: &Frontend,
+    accessor: &Accessor,
     path: &Path,
     schema: &Bytes,
     deadline: Instant,
 ) -> Result<Compare, Error> {
     let scope = path.schema_scope();
-    let pin = frontend.pin_latest(deadline).await?;
+    let pin = accessor.pin_latest(deadline).await?;
     let revision = pin.revision();
     let mut after = None;
     loop {
         let page = read::list_pinned(
-            frontend,
+            accessor,
             &scope,
             after.as_ref(),
             PAGE_VALUES,
@@ -273,7 +273,7 @@ async fn validate_current(
         );
         let job = job(path, schema, &values);
         if !job.documents.is_empty() {
-            match worker::validate(frontend, vec![job], deadline).await {
+            match worker::validate(accessor, vec![job], deadline).await {
                 Err(Error::Validation(ValidationError::SchemaViolation(found))) => {
                     return Err(Error::IncompatibleSchema(found));
                 }
@@ -299,20 +299,20 @@ async fn validate_current(
 
 /// Deletes a schema, and returns whether it existed. `expect` tests its revision.
 pub async fn delete(
-    frontend: &Frontend,
+    accessor: &Accessor,
     path: &Path,
     expect: Option<&Expect>,
     deadline: Instant,
 ) -> Result<(bool, Revision), Error> {
     let key = path.schema();
-    let mut update = start_update(frontend, path, deadline);
+    let mut update = start_update(accessor, path, deadline);
     while update.next_attempt().await {
         let old = expected_revision(update.reader(), &key, expect, deadline).await?;
         if !update.may_write().await {
             continue;
         }
         let steps = TxnBuilder::new().if_changed(&key, old).remove(&key);
-        let done = frontend.execute(steps, None, deadline).await?;
+        let done = accessor.execute(steps, None, deadline).await?;
         if done.held {
             return Ok((old > 0, done.store));
         }
@@ -322,12 +322,12 @@ pub async fn delete(
 
 /// Returns the revision of a schema, or 0 if it does not exist.
 async fn expected_revision(
-    frontend: &Frontend,
+    accessor: &Accessor,
     key: &Bytes,
     expect: Option<&Expect>,
     deadline: Instant,
 ) -> Result<u64, Error> {
-    let found = frontend
+    let found = accessor
         .get(key.clone(), false, Revision(0), deadline)
         .await?;
     let revision = found.record.map_or(0, |record| record.mod_revision);

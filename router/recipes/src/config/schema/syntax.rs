@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::shard::Record;
 use caucus_schema::TIME_LIMIT;
 use caucus_schema::formats::{self, Format, SyntaxError};
@@ -28,7 +28,7 @@ pub struct SyntaxReport {
 /// Checks those values that have a known format, unless the checks wait in the queue for longer than `wait_max`. They
 /// take at most half of the time until the request's deadline, so that the client does not time out because of them.
 pub async fn check_syntax(
-    frontend: &Frontend,
+    accessor: &Accessor,
     values: impl IntoIterator<Item = (Path, Record)>,
     wait_max: Duration,
     deadline: Instant,
@@ -51,7 +51,7 @@ pub async fn check_syntax(
     let limit = TIME_LIMIT.min(deadline.saturating_duration_since(now) / 2);
     let (start_deadline, deadline) = (now + limit.min(wait_max), now + limit);
     let claim = Claim {
-        user: frontend.user_name().map(str::to_owned),
+        user: accessor.user_name().map(str::to_owned),
         schemas: Vec::new(),
     };
     let (sender, results) = std::sync::mpsc::sync_channel(files.len());

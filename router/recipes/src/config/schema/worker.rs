@@ -1,6 +1,6 @@
 //! Runs validations on a few separate threads, so that they cannot starve other requests.
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_schema::{Job, STACK_BYTES, TIME_LIMIT};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -14,7 +14,7 @@ static QUEUE: ValidationQueue = ValidationQueue::new();
 
 /// Checks that each schema is valid, and that its values match it.
 pub(super) async fn validate(
-    frontend: &Frontend,
+    accessor: &Accessor,
     jobs: Vec<Job>,
     deadline: Instant,
 ) -> Result<(), Error> {
@@ -22,7 +22,7 @@ pub(super) async fn validate(
         return Ok(());
     }
     let claim = Claim {
-        user: frontend.user_name().map(str::to_owned),
+        user: accessor.user_name().map(str::to_owned),
         schemas: jobs.iter().map(|job| job.path.clone()).collect(),
     };
     let work = move || run_measured(&jobs);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use caucus_access::{Frontend, Watches};
+use caucus_access::{Accessor, Watches};
 use caucus_api::limits::PAGE_KEYS_MAX;
 use caucus_api::placement::{CheckImpairment, FaultyProber};
 use caucus_api::shard::Item;
@@ -98,7 +98,7 @@ struct GroupOwner {
 }
 
 impl GroupOwner {
-    fn system(&self) -> &Frontend {
+    fn system(&self) -> &Accessor {
         &self.context.system
     }
 

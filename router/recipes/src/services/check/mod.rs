@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::placement::CheckImpairment;
 use caucus_ring::{GroupId, NodeId};
 use futures::future::BoxFuture;
@@ -58,15 +58,15 @@ pub trait CheckHost: Send + Sync + 'static {
 
 /// What all checks of one owner share.
 struct CheckContext {
-    system: Frontend,
+    system: Accessor,
     probers: Probers,
     writes: Semaphore,
 }
 
 /// Runs the checks that this node owns, until `shutdown`. Every node must call it, because any node can lead a group.
-pub async fn run(frontend: Frontend, host: Arc<dyn CheckHost>, shutdown: CancellationToken) {
+pub async fn run(accessor: Accessor, host: Arc<dyn CheckHost>, shutdown: CancellationToken) {
     let context = Arc::new(CheckContext {
-        system: frontend.as_system(),
+        system: accessor.as_system(),
         probers: Probers::new(host.clone()),
         writes: Semaphore::new(WRITES_MAX),
     });
@@ -98,7 +98,7 @@ async fn supervise(context: &Arc<CheckContext>, host: &dyn CheckHost) {
     }
 }
 
-fn groups_to_own(system: &Frontend, host: &dyn CheckHost) -> Vec<GroupId> {
+fn groups_to_own(system: &Accessor, host: &dyn CheckHost) -> Vec<GroupId> {
     // The primary checks the instances that a standby has copied.
     if system.map().is_none() || system.check_primary().is_err() {
         return Vec::new();

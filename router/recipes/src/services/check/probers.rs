@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_ring::{ClusterMap, Node, NodeId};
 use caucus_sync::Mutex;
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -210,7 +210,7 @@ impl Probers {
     }
 
     /// Readmits the silent nodes that respond again, and forgets those that have left the cluster.
-    pub(super) async fn ping_silent_nodes(&self, system: &Frontend) {
+    pub(super) async fn ping_silent_nodes(&self, system: &Accessor) {
         loop {
             sleep(PING_INTERVAL).await;
             if let Some(map) = system.map() {

@@ -103,7 +103,7 @@ fn transactions_without_a_coordinator_prepare() {
         parts: vec![Part {
             compared: vec![found],
             problems: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
         }],
     };
     check_steps([

@@ -107,7 +107,7 @@ impl Ids {
             let known = self.names.get(&name)?;
             return Some(match known.fingerprint == fingerprint {
                 true => WriteVerdict::Done(known.outcome),
-                false => WriteVerdict::Refused(WriteRejection::NameTaken),
+                false => WriteVerdict::Refused(WriteRejection::IdempotencyKeyReused),
             });
         }
         let mut entries = self.entries.values().chain([&self.now]);

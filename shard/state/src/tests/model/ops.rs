@@ -8,7 +8,7 @@ use caucus_api::shard::{
     Change, Changed, Item, Lease, LeaseStep, LeaseStepped, Place, Placed, Put, Ranged, Record,
     Remove, Removed, Sequence, Sequenced, Span,
 };
-use caucus_api::{LeaseStepKind, ProblemKind, TxnOp, TxnOpAnswer};
+use caucus_api::{LeaseStepKind, ProblemKind, TxnOp, TxnOpResponse};
 
 use super::ModelFault;
 use super::sight::{ModelView, number_of};
@@ -73,7 +73,7 @@ pub(super) fn execute(
     sight: &ModelView<'_>,
     world: &mut ModelState,
     alone: bool,
-) -> Result<Option<TxnOpAnswer>, ProblemKind> {
+) -> Result<Option<TxnOpResponse>, ProblemKind> {
     Ok(match op {
         Some(TxnOp::Range(range)) if is_others(sight, range.span.as_ref()) => None,
         Some(TxnOp::Remove(remove)) if is_others(sight, remove.span.as_ref()) => None,
@@ -85,20 +85,22 @@ pub(super) fn execute(
                 true => sight.read(range, world),
                 false => sight.share(range, world),
             };
-            Some(TxnOpAnswer::Ranged(read.unwrap_or_else(|_| Ranged {
+            Some(TxnOpResponse::Ranged(read.unwrap_or_else(|_| Ranged {
                 more: true,
                 ..Ranged::default()
             })))
         }
-        Some(TxnOp::Range(range)) if alone => Some(TxnOpAnswer::Ranged(sight.read(range, world)?)),
-        Some(TxnOp::Range(range)) => Some(TxnOpAnswer::Ranged(sight.share(range, world)?)),
-        Some(TxnOp::Place(place)) => Some(TxnOpAnswer::Placed(put(place, sight, world)?)),
-        Some(TxnOp::Remove(remove)) => Some(TxnOpAnswer::Removed(delete(remove, sight, world)?)),
-        Some(TxnOp::Change(change)) => Some(TxnOpAnswer::Changed(compute(change, sight, world)?)),
-        Some(TxnOp::Sequence(sequence)) => {
-            Some(TxnOpAnswer::Sequenced(count(sequence, sight, world)?))
+        Some(TxnOp::Range(range)) if alone => {
+            Some(TxnOpResponse::Ranged(sight.read(range, world)?))
         }
-        Some(TxnOp::Lease(step)) => lease(step, sight, world)?.map(TxnOpAnswer::Lease),
+        Some(TxnOp::Range(range)) => Some(TxnOpResponse::Ranged(sight.share(range, world)?)),
+        Some(TxnOp::Place(place)) => Some(TxnOpResponse::Placed(put(place, sight, world)?)),
+        Some(TxnOp::Remove(remove)) => Some(TxnOpResponse::Removed(delete(remove, sight, world)?)),
+        Some(TxnOp::Change(change)) => Some(TxnOpResponse::Changed(compute(change, sight, world)?)),
+        Some(TxnOp::Sequence(sequence)) => {
+            Some(TxnOpResponse::Sequenced(count(sequence, sight, world)?))
+        }
+        Some(TxnOp::Lease(step)) => lease(step, sight, world)?.map(TxnOpResponse::Lease),
         // Znodes are covered by `tests/znodes.rs`.
         Some(TxnOp::Znodes(_) | TxnOp::Txn(_)) | None => None,
     })

@@ -1,7 +1,7 @@
 //! The model of the results that transactions store from format level 13.
 
-use caucus_api::shard::{Answer, Outcome, Placed, Ranged, TxnDone, Write};
-use caucus_api::{OutcomeKind, TxnOpAnswer, WriteAction};
+use caucus_api::shard::{OpResponse, Outcome, Placed, Ranged, TxnDone, Write};
+use caucus_api::{OutcomeKind, TxnOpResponse, WriteAction};
 use prost::Message;
 
 use super::super::check::same;
@@ -12,26 +12,26 @@ use crate::WriteVerdict;
 pub(super) struct ModelResponse {
     path: Vec<bool>,
     /// `None` for a cross-group transaction, because the model has only one group's share.
-    answers: Option<Vec<Answer>>,
+    responses: Option<Vec<OpResponse>>,
 }
 
 impl GroupModel {
     pub(super) fn note_response(&mut self, write: &Write, verdict: &WriteVerdict) {
-        let (revision, path, answers) = match (&write.action, verdict.clone()) {
-            (_, WriteVerdict::Txn(done)) => (done.revision, done.path, Some(done.answers)),
+        let (revision, path, responses) = match (&write.action, verdict.clone()) {
+            (_, WriteVerdict::Txn(done)) => (done.revision, done.path, Some(done.responses)),
             (Some(WriteAction::Settle(_)), WriteVerdict::Committed { revision, path, .. }) => {
                 (revision, path, None)
             }
             _ => return,
         };
-        let response = ModelResponse { path, answers };
+        let response = ModelResponse { path, responses };
         self.responses.insert(revision, response);
     }
 
     /// Checks the stored results in a replica's verdict, and reduces the verdict to what the model predicts.
     pub(in super::super) fn check_results(&self, verdict: &mut WriteVerdict) -> Result<(), String> {
         match verdict {
-            WriteVerdict::Prepared { part, .. } => part.answers.clear(),
+            WriteVerdict::Prepared { part, .. } => part.responses.clear(),
             WriteVerdict::Done(it) if self.responses.contains_key(&it.revision) => {
                 return Err(format!("{it:?} has no stored path"));
             }
@@ -54,19 +54,23 @@ impl GroupModel {
 impl ModelResponse {
     fn check(&self, stored: &TxnDone) -> Result<(), String> {
         same!(stored.path, self.path, "the stored path");
-        let Some(answers) = &self.answers else {
+        let Some(responses) = &self.responses else {
             return Ok(());
         };
-        if stored.answers.is_empty() && may_be_omitted(answers) {
+        if stored.responses.is_empty() && may_be_omitted(responses) {
             return Ok(());
         }
-        same!(stored.answers.len(), answers.len(), "the stored results");
-        let aside = Some(TxnOpAnswer::Ranged(Ranged {
+        same!(
+            stored.responses.len(),
+            responses.len(),
+            "the stored results"
+        );
+        let aside = Some(TxnOpResponse::Ranged(Ranged {
             more: true,
             ..Ranged::default()
         }));
-        let pairs = stored.answers.iter().zip(answers);
-        for (stored, first) in pairs.filter(|(stored, _)| stored.answer != aside) {
+        let pairs = stored.responses.iter().zip(responses);
+        for (stored, first) in pairs.filter(|(stored, _)| stored.response != aside) {
             same!(stored, first, "a stored result");
         }
         Ok(())
@@ -74,10 +78,10 @@ impl ModelResponse {
 }
 
 /// Whether results are constant or large, or include a read, which may depend on values that followers skip.
-fn may_be_omitted(answers: &[Answer]) -> bool {
-    let constant = Some(TxnOpAnswer::Placed(Placed::default()));
-    let is_read = |it: &Answer| matches!(it.answer, Some(TxnOpAnswer::Ranged(_)));
-    answers.iter().all(|it| it.answer == constant)
-        || answers.iter().map(Message::encoded_len).sum::<usize>() > 1024
-        || answers.iter().any(is_read)
+fn may_be_omitted(responses: &[OpResponse]) -> bool {
+    let constant = Some(TxnOpResponse::Placed(Placed::default()));
+    let is_read = |it: &OpResponse| matches!(it.response, Some(TxnOpResponse::Ranged(_)));
+    responses.iter().all(|it| it.response == constant)
+        || responses.iter().map(Message::encoded_len).sum::<usize>() > 1024
+        || responses.iter().any(is_read)
 }

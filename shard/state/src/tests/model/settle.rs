@@ -2,7 +2,7 @@
 
 use caucus_api::TxnOp;
 use caucus_api::shard::{
-    Answer, Compare, Compared, Part, Prepare, PreparedTxn, Problem, Settle, Txn, Write,
+    Compare, Compared, OpResponse, Part, Prepare, PreparedTxn, Problem, Settle, Txn, Write,
 };
 
 use super::super::super::{WriteRejection, WriteVerdict};
@@ -44,11 +44,11 @@ fn execute(
     chosen: &[Numbered<'_>],
     parts: &[Part],
     (before, after): (&ModelState, &mut ModelState),
-) -> Result<Vec<Answer>, Problem> {
-    let (mut answers, mut failed, mut wrong) = (Vec::new(), None, Wrong::new());
+) -> Result<Vec<OpResponse>, Problem> {
+    let (mut responses, mut failed, mut wrong) = (Vec::new(), None, Wrong::new());
     for numbered in chosen {
         match ops::execute(numbered.1, sight, after, false) {
-            Ok(answer) => answers.push(Answer { answer }),
+            Ok(response) => responses.push(OpResponse { response }),
             Err(kind) => {
                 failed = Some(problem(*numbered, kind));
                 break;
@@ -69,7 +69,7 @@ fn execute(
     wrong.sort_by_key(|(place, _)| *place);
     match wrong.first().map(|(_, problem)| *problem).or(failed) {
         Some(problem) => Err(problem),
-        None => Ok(answers),
+        None => Ok(responses),
     }
 }
 
@@ -114,8 +114,8 @@ impl GroupModel {
         };
         let walk = walk(tree, &mut holds);
         let worlds = (&before, &mut after);
-        let answers = execute(&sight, &walk.chosen, &settle.parts, worlds);
-        let answers = answers.map_err(WriteRejection::Problem)?;
+        let responses = execute(&sight, &walk.chosen, &settle.parts, worlds);
+        let responses = responses.map_err(WriteRejection::Problem)?;
         let path = walk.path;
         self.install_state(after, revision);
         self.remember(write.id, write.fingerprint, revision);
@@ -135,6 +135,6 @@ impl GroupModel {
         };
         self.attempts.insert(prepare.attempt, decided);
         self.highest = self.highest.max(revision);
-        Ok(committed(revision, &path, Some(answers)))
+        Ok(committed(revision, &path, Some(responses)))
     }
 }

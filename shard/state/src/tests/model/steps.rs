@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use caucus_api::shard::{
-    Answer, Commit, Decide, Forget, Part, Prepare, PreparedTxn, Problem, Span, Txn, TxnDone, Write,
+    Commit, Decide, Forget, OpResponse, Part, Prepare, PreparedTxn, Problem, Span, Txn, TxnDone,
+    Write,
 };
 use caucus_api::{ProblemKind, TxnOp};
 use caucus_ring::VnodeSet;
@@ -210,7 +211,7 @@ impl GroupModel {
         let part = Part {
             compared: compared.unwrap_or_default(),
             problems: problems(&sight, tree, &world),
-            answers: Vec::new(),
+            responses: Vec::new(),
         };
         if !stands {
             let prepared = PreparedTxn {
@@ -255,14 +256,14 @@ impl GroupModel {
             self.attempts.remove(&decide.attempt);
             return Err(WriteRejection::Aborted);
         }
-        let answers = self.finish(&prepare, &decide.path, revision);
+        let responses = self.finish(&prepare, &decide.path, revision);
         self.remember(attempt.id, attempt.fingerprint, revision);
         self.highest = self.highest.max(revision);
         if let Some(attempt) = self.attempts.get_mut(&decide.attempt) {
             attempt.revision = revision;
             attempt.path = decide.path.clone();
         }
-        Ok(committed(revision, &decide.path, answers))
+        Ok(committed(revision, &decide.path, responses))
     }
 
     pub(super) fn commit(&mut self, commit: &Commit) -> Result<WriteVerdict, WriteRejection> {
@@ -282,14 +283,19 @@ impl GroupModel {
             self.attempts.remove(&commit.attempt);
             return Ok(committed(commit.revision, &commit.path, None));
         }
-        let answers = self.finish(&prepare, &commit.path, revision);
+        let responses = self.finish(&prepare, &commit.path, revision);
         self.attempts.remove(&commit.attempt);
         self.highest = self.highest.max(commit.revision);
-        Ok(committed(commit.revision, &commit.path, answers))
+        Ok(committed(commit.revision, &commit.path, responses))
     }
 
     /// Executes a decided transaction. An operation that fails is skipped, and the responses are then unavailable.
-    fn finish(&mut self, prepare: &Prepare, path: &[bool], revision: u64) -> Option<Vec<Answer>> {
+    fn finish(
+        &mut self,
+        prepare: &Prepare,
+        path: &[bool],
+        revision: u64,
+    ) -> Option<Vec<OpResponse>> {
         let tree = prepare.txn.clone().unwrap_or_default();
         let mine = self.share(prepare).unwrap_or_default();
         let mut world = self.world();
@@ -301,16 +307,16 @@ impl GroupModel {
             mine: &mine,
             revision,
         };
-        let mut answers = Some(Vec::new());
+        let mut responses = Some(Vec::new());
         for (_, op) in chosen {
-            match (ops::execute(op, &sight, &mut world, false), &mut answers) {
-                (Ok(answer), Some(answers)) => answers.push(Answer { answer }),
+            match (ops::execute(op, &sight, &mut world, false), &mut responses) {
+                (Ok(response), Some(responses)) => responses.push(OpResponse { response }),
                 (Ok(_), None) => {}
-                (Err(_), _) => answers = None,
+                (Err(_), _) => responses = None,
             }
         }
         self.install_state(world, revision);
-        answers
+        responses
     }
 
     pub(super) fn abort(&mut self, attempt: u64) -> WriteVerdict {
@@ -337,12 +343,12 @@ impl GroupModel {
 pub(super) fn committed(
     revision: u64,
     path: &[bool],
-    answers: Option<Vec<Answer>>,
+    responses: Option<Vec<OpResponse>>,
 ) -> WriteVerdict {
     WriteVerdict::Committed {
         revision,
         path: path.to_vec(),
-        answers,
+        responses,
     }
 }
 
@@ -361,10 +367,10 @@ fn alone(
         tree.compares.iter().all(holds) != turned
     };
     let walk = walk(tree, &mut holds);
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for numbered in &walk.chosen {
         match ops::execute(numbered.1, sight, after, true) {
-            Ok(answer) => answers.push(Answer { answer }),
+            Ok(response) => responses.push(OpResponse { response }),
             Err(kind) => {
                 // Problems in the initial state are reported first, and among those, writes before reads.
                 let mut wrong: Vec<_> = walk
@@ -383,7 +389,7 @@ fn alone(
     Ok(TxnDone {
         revision: sight.revision,
         path: walk.path,
-        answers,
+        responses,
         ..TxnDone::default()
     })
 }

@@ -119,8 +119,8 @@ impl CheckedHistory {
     fn batch(&mut self, batch: Batch) -> WriteVerdict {
         self.history.batch(batch);
         let entry = self.history.entries.last().cloned().unwrap();
-        let answers = self.rig().round(&[entry]);
-        let verdicts = answers[0].clone().unwrap().verdicts;
+        let responses = self.rig().round(&[entry]);
+        let verdicts = responses[0].clone().unwrap().verdicts;
         assert_eq!(
             Some(&verdicts),
             self.history.verdicts.last().unwrap().as_ref()
@@ -181,7 +181,10 @@ fn steps_without_revisions_continue_an_earlier_log() {
     let repeated = scenario.one(NO_REVISION, commit(3, 7));
     assert!(matches!(
         repeated,
-        WriteVerdict::Committed { answers: None, .. }
+        WriteVerdict::Committed {
+            responses: None,
+            ..
+        }
     ));
     assert_eq!(published.view().highest, 9);
     // All other writes need a revision.
@@ -327,7 +330,7 @@ fn idempotency_key_executes_once_for_the_first_request_decided() {
     let again = write(id, 1, prepare(tree, 5, 0));
     assert_eq!(
         scenario.one(8, again),
-        WriteVerdict::Refused(WriteRejection::NameTaken)
+        WriteVerdict::Refused(WriteRejection::IdempotencyKeyReused)
     );
 }
 
@@ -361,11 +364,11 @@ fn compaction_does_not_prevent_a_prepared_commit() {
         path: vec![true],
     };
     let committed = scenario.one(12, write((1, 20), 0, WriteAction::Commit(commit)));
-    let WriteVerdict::Committed { answers, .. } = committed else {
+    let WriteVerdict::Committed { responses, .. } = committed else {
         panic!("{committed:?}");
     };
     assert_eq!(
-        answers, None,
+        responses, None,
         "the history is compacted, so the response is unavailable"
     );
     assert_eq!(scenario.history.model.keys[second].mod_revision, 11);
@@ -393,10 +396,10 @@ fn late_duplicate_prepare_executes_nothing() {
     let again = scenario.one(9, prepared);
     assert!(matches!(again, WriteVerdict::Prepared { .. }), "{again:?}");
     // The coordinator still has the decision and sends the commit again.
-    let WriteVerdict::Committed { answers, .. } = scenario.one(10, commit) else {
+    let WriteVerdict::Committed { responses, .. } = scenario.one(10, commit) else {
         panic!("expected a committed verdict");
     };
-    assert_eq!(answers, None);
+    assert_eq!(responses, None);
     let record = &scenario.history.model.keys[first];
     assert_eq!((&record.value[..], record.version), (&b"1"[..], 1));
     assert!(scenario.history.model.attempts.is_empty());
@@ -422,8 +425,8 @@ fn entry_limits_the_bytes_it_replaces() {
             ..Batch::default()
         };
         let command = command(CommandBody::Batch(batch));
-        let answers = rig.round(&[TestLogEntry { index, command }]);
-        answers[0].clone().unwrap().verdicts
+        let responses = rig.round(&[TestLogEntry { index, command }]);
+        responses[0].clone().unwrap().verdicts
     };
     let large = |key| {
         let put = Put {
@@ -490,8 +493,8 @@ fn historical_read_is_blocked_by_a_prepared_transaction() {
     let WriteVerdict::Txn(done) = scenario.one(12, reader) else {
         panic!("expected the read to succeed");
     };
-    let answer = format!("{:?}", done.answers);
-    assert!(answer.contains("mod_revision: 7"), "{answer}");
+    let response = format!("{:?}", done.responses);
+    assert!(response.contains("mod_revision: 7"), "{response}");
 }
 
 /// The reported lock holder does not depend on the order in which the locks were taken.

@@ -55,7 +55,7 @@ fn commands() -> Vec<Command> {
 fn catalog() -> Catalog {
     let mut catalog = Catalog::new();
     for command in commands() {
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
     }
     catalog
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::WriteAction;
 use caucus_api::shard::{Put, Write};
 use caucus_cancellation::{CancellationTrial, TrialError, TrialResult};
@@ -19,14 +19,14 @@ pub(super) const TTL_S: u64 = 600;
 pub(super) const WAIT: Duration = Duration::from_millis(400);
 
 pub(super) struct TrialClient {
-    pub(super) frontend: Frontend,
+    pub(super) accessor: Accessor,
     pub(super) trial: Arc<CancellationTrial>,
 }
 
 impl TrialClient {
     /// Returns the first two arguments of every recipe.
-    pub(super) fn object(&self) -> (&Frontend, &str) {
-        (&self.frontend, &self.trial.name)
+    pub(super) fn object(&self) -> (&Accessor, &str) {
+        (&self.accessor, &self.trial.name)
     }
 
     pub(super) fn idempotency_key(&self) -> Option<IdempotencyKey> {
@@ -35,7 +35,7 @@ impl TrialClient {
 
     /// Returns one key of each of two groups. Their directories are the same in every trial.
     pub(super) fn keys(&self) -> [Bytes; 2] {
-        let map = self.frontend.map().expect("the node is serving");
+        let map = self.accessor.map().expect("the node is serving");
         let key = |number: u32| Bytes::from(format!("/k/{number}/{}", self.trial.name));
         let first = map.locate(&key(0)).1;
         let other = (1..1000).map(key).find(|key| map.locate(key).1 != first);
@@ -44,21 +44,21 @@ impl TrialClient {
 
     /// Returns an unused lease id whose home is not the group of a key.
     pub(super) async fn remote_id(&self, key: &Bytes) -> TrialResult<u64> {
-        let map = self.frontend.map().expect("the node is serving");
+        let map = self.accessor.map().expect("the node is serving");
         let [first, second] = self.keys();
         let is_first = map.locate(&first).1 == map.locate(key).1;
         let home = if is_first { second } else { first };
-        Ok(self.frontend.draw_for_key(&home, None, deadline()).await?)
+        Ok(self.accessor.draw_for_key(&home, None, deadline()).await?)
     }
 
     /// Grants a lease that the group of a key must open before it attaches the key.
     pub(super) async fn remote_lease(&self, key: &Bytes) -> TrialResult<u64> {
         let id = Some(self.remote_id(key).await?);
-        Ok(self.frontend.grant(id, TTL_S, None, deadline()).await?.id)
+        Ok(self.accessor.grant(id, TTL_S, None, deadline()).await?.id)
     }
 
     pub(super) async fn put(&self, key: &Bytes, lease: u64) -> TrialResult<Revision> {
-        let written = self.frontend.write(write(key, lease), None, deadline());
+        let written = self.accessor.write(write(key, lease), None, deadline());
         Ok(written.await?.revision)
     }
 

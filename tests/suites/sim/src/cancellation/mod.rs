@@ -20,7 +20,7 @@ mod streams;
 
 use std::sync::{Arc, OnceLock};
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_cancellation::{CancellationChecker, CancellationTrial, ResourceGauges, TrialResult};
 use futures::future::BoxFuture;
 
@@ -78,12 +78,12 @@ fn simulate(seed: u64, host: usize, cases: Vec<CancellationCase>) -> Result<usiz
         .filter_map(|it| Some((it.alive()?.replicas, it.runtime()?)));
     let alive = cluster.hosts[host].alive().ok_or("a node has stopped")?;
     let checker = CancellationChecker::new(alive.router.clone(), nodes.collect(), gauges.clone());
-    let frontend = Frontend::new(alive.router, alive.auth_cache, None);
+    let accessor = Accessor::new(alive.router, alive.auth_cache, None);
     let checks_max = (cases.len() * PASSES.len()) as u64 * CASE_LIMIT / CHECK_INTERVAL;
     let outcome: Arc<OnceLock<Result<usize, String>>> = Arc::default();
     let result = outcome.clone();
     cluster.hosts[host].spawn(async move {
-        let points = run_cases(checker, frontend, cases).await;
+        let points = run_cases(checker, accessor, cases).await;
         result.get_or_init(|| points);
     });
     for _ in 0..checks_max {
@@ -101,14 +101,14 @@ fn simulate(seed: u64, host: usize, cases: Vec<CancellationCase>) -> Result<usiz
 
 async fn run_cases(
     mut checker: CancellationChecker,
-    frontend: Frontend,
+    accessor: Accessor,
     cases: Vec<CancellationCase>,
 ) -> Result<usize, String> {
     let mut total = 0;
     for CancellationCase { name, run } in cases {
         let case = |trial: Arc<CancellationTrial>| {
-            let frontend = frontend.clone();
-            run(TrialClient { frontend, trial })
+            let accessor = accessor.clone();
+            run(TrialClient { accessor, trial })
         };
         for (sends_first, pass) in PASSES {
             checker.sends_first = sends_first;

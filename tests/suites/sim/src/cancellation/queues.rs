@@ -45,7 +45,7 @@ fn acquire(
     wait: Duration,
     (lease, key): AttemptIdentity,
 ) -> BoxFuture<'static, Result<HeldEntry, locks::Error>> {
-    let (frontend, name) = (client.frontend.clone(), client.trial.name.clone());
+    let (accessor, name) = (client.accessor.clone(), client.trial.name.clone());
     let options = AcquireOptions {
         kind,
         ttl_s: TTL_S,
@@ -54,7 +54,7 @@ fn acquire(
         owner: String::new(),
         lease,
     };
-    Box::pin(async move { locks::acquire(&frontend, &name, &options, key, deadline()).await })
+    Box::pin(async move { locks::acquire(&accessor, &name, &options, key, deadline()).await })
 }
 
 async fn hold(client: &TrialClient) -> TrialResult<HeldEntry> {
@@ -72,7 +72,7 @@ async fn cancel_one_of_two(
     identity: AttemptIdentity,
     is_retry_cancelled: bool,
 ) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     let first = hold(client).await?;
     let attempt = || acquire(client, LockKind::Mutex, LONG_WAIT, identity);
     let original = is_retry_cancelled.then(|| tokio::spawn(attempt()));
@@ -80,11 +80,11 @@ async fn cancel_one_of_two(
     succeeded(client.trial.abandon(&mut frozen).await)?;
     let other = original.unwrap_or_else(|| tokio::spawn(attempt()));
     sleep(SETTLE).await;
-    locks::release(frontend, name, &first.key, first.token, None, deadline()).await?;
+    locks::release(accessor, name, &first.key, first.token, None, deadline()).await?;
     let held = other.await??;
     drop(frozen);
     sleep(SETTLE).await;
-    locks::check(frontend, name, &held.key, held.token, deadline()).await?;
+    locks::check(accessor, name, &held.key, held.token, deadline()).await?;
     Ok(())
 }
 
@@ -138,15 +138,15 @@ async fn acquire_as_other_kind(client: TrialClient) -> TrialResult {
 }
 
 async fn force_lock_whose_lease_has_keys(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     let held = hold(&client).await?;
     client.put_both(held.lease).await?;
-    let request = locks::force(frontend, name, held.lease, deadline());
+    let request = locks::force(accessor, name, held.lease, deadline());
     succeeded(client.trial.abandon(request).await)
 }
 
 pub(super) async fn campaign(client: &TrialClient) -> TrialResult<HeldEntry> {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     let candidacy = Candidacy {
         ttl_s: TTL_S,
         wait: Some(WAIT),
@@ -154,7 +154,7 @@ pub(super) async fn campaign(client: &TrialClient) -> TrialResult<HeldEntry> {
         content_type: String::new(),
         lease: None,
     };
-    Ok(elections::campaign(frontend, name, &candidacy, None, deadline()).await?)
+    Ok(elections::campaign(accessor, name, &candidacy, None, deadline()).await?)
 }
 
 async fn campaign_behind_leader(client: TrialClient) -> TrialResult {
@@ -164,27 +164,27 @@ async fn campaign_behind_leader(client: TrialClient) -> TrialResult {
 }
 
 async fn proclaim_and_resign(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     let held = campaign(&client).await?;
     let leader = (&held.key, held.token);
     let request = async {
-        elections::proclaim(frontend, name, leader, put(1), None, deadline()).await?;
-        elections::resign(frontend, name, leader, None, deadline()).await
+        elections::proclaim(accessor, name, leader, put(1), None, deadline()).await?;
+        elections::resign(accessor, name, leader, None, deadline()).await
     };
     succeeded(client.trial.abandon(request).await)
 }
 
 async fn wait_at_barrier(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
-    barriers::close(frontend, name, None, deadline()).await?;
-    let request = barriers::wait(frontend, name, Instant::now() + WAIT, deadline());
+    let (accessor, name) = client.object();
+    barriers::close(accessor, name, None, deadline()).await?;
+    let request = barriers::wait(accessor, name, Instant::now() + WAIT, deadline());
     refused(client.trial.abandon(request).await)
 }
 
 async fn enter(client: &TrialClient, parties: usize) -> TrialResult<HeldEntry> {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     let until = Instant::now() + WAIT;
-    Ok(barriers::enter(frontend, name, (parties, TTL_S), None, until, deadline()).await?)
+    Ok(barriers::enter(accessor, name, (parties, TTL_S), None, until, deadline()).await?)
 }
 
 async fn enter_barrier_first(client: TrialClient) -> TrialResult {
@@ -198,10 +198,10 @@ async fn enter_barrier_last(client: TrialClient) -> TrialResult {
 }
 
 async fn leave_barrier(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     let party = enter(&client, 1).await?;
     client.put_both(party.lease).await?;
     let until = Instant::now() + WAIT;
-    let request = barriers::leave(frontend, name, (&party.key, party.token), until, deadline());
+    let request = barriers::leave(accessor, name, (&party.key, party.token), until, deadline());
     succeeded(client.trial.abandon(request).await)
 }

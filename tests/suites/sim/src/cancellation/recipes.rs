@@ -34,25 +34,25 @@ const CHECKED_INSTANCE: &str = r#"{"address": "host", "port": 1, "ttl": 600, "cr
     "check": {"tcp": 1, "interval": 60}}"#;
 
 async fn update_counter(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     let request = async {
-        counters::allocate(frontend, name, 2, None, None, deadline()).await?;
-        counters::set(frontend, name, 5, None, None, deadline()).await?;
-        counters::read(frontend, name, deadline()).await
+        counters::allocate(accessor, name, 2, None, None, deadline()).await?;
+        counters::set(accessor, name, 5, None, None, deadline()).await?;
+        counters::read(accessor, name, deadline()).await
     };
     succeeded(client.trial.abandon(request).await)
 }
 
 /// Joins a group, and returns the member's lease.
 pub(super) async fn join(client: &TrialClient) -> TrialResult<u64> {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     let joining = Joining {
         id: Some(ID.to_owned()),
         metadata: Written::default(),
         ttl_s: TTL_S,
         lease: None,
     };
-    let (member, _) = members::join(frontend, name, &joining, None, deadline()).await?;
+    let (member, _) = members::join(accessor, name, &joining, None, deadline()).await?;
     Ok(member.lease)
 }
 
@@ -62,12 +62,12 @@ async fn join_group(client: TrialClient) -> TrialResult {
 }
 
 async fn update_member_and_leave(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     let (lease, metadata) = (join(&client).await?, Written::default());
     client.put_both(lease).await?;
     let request = async {
-        members::change(frontend, name, ID, None, &metadata, None, deadline()).await?;
-        members::leave(frontend, name, ID, None, None, deadline()).await
+        members::change(accessor, name, ID, None, &metadata, None, deadline()).await?;
+        members::leave(accessor, name, ID, None, None, deadline()).await
     };
     succeeded(client.trial.abandon(request).await)
 }
@@ -82,7 +82,7 @@ pub(super) async fn set_config(client: &TrialClient) -> TrialResult {
         edits: vec![(config_path(client), edit, None)],
         ..Publication::default()
     };
-    config::publish(&client.frontend, &publication, None, deadline()).await?;
+    config::publish(&client.accessor, &publication, None, deadline()).await?;
     Ok(())
 }
 
@@ -98,11 +98,11 @@ fn health(status: Status) -> Health {
 }
 
 pub(super) async fn register(client: &TrialClient, instance: &str) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     let instance: Instance = serde_json::from_str(instance)?;
     let health = health(Status::Passing);
     services::register(
-        frontend,
+        accessor,
         name,
         ID,
         &instance,
@@ -126,23 +126,23 @@ async fn register_instance_again(client: TrialClient) -> TrialResult {
 }
 
 async fn send_heartbeat(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     register(&client, PLAIN_INSTANCE).await?;
     let health = health(Status::Critical);
-    let request = services::heartbeat(frontend, name, ID, &health, None, deadline());
+    let request = services::heartbeat(accessor, name, ID, &health, None, deadline());
     succeeded(client.trial.abandon(request).await)
 }
 
 async fn deregister_instance(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     register(&client, CHECKED_INSTANCE).await?;
-    let request = services::deregister(frontend, name, ID, None, deadline());
+    let request = services::deregister(accessor, name, ID, None, deadline());
     succeeded(client.trial.abandon(request).await)
 }
 
 pub(super) async fn publish(client: &TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
-    topics::publish(frontend, name, vec![Message::default()], None, deadline()).await?;
+    let (accessor, name) = client.object();
+    topics::publish(accessor, name, vec![Message::default()], None, deadline()).await?;
     Ok(())
 }
 
@@ -153,25 +153,25 @@ async fn publish_message(client: TrialClient) -> TrialResult {
 
 /// The second fetch waits. The last call needs the consumer's latch, which a cancelled call must not keep.
 async fn fetch_and_acknowledge(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     publish(&client).await?;
-    topics::create_consumer(frontend, name, ID, StartOffset::First, true, deadline()).await?;
+    topics::create_consumer(accessor, name, ID, StartOffset::First, true, deadline()).await?;
     let (member, stop) = ((ID, 1, WAIT * 100), CancellationToken::new());
-    let timeout = frontend.options().timeout;
-    let fetch = |until: Instant| topics::fetch(frontend, name, ID, member, (until, &stop), timeout);
+    let timeout = accessor.options().timeout;
+    let fetch = |until: Instant| topics::fetch(accessor, name, ID, member, (until, &stop), timeout);
     let request = async {
         fetch(Instant::now()).await?;
-        topics::ack(frontend, name, ID, (0, 1), TopicGeneration::ANY, deadline()).await?;
+        topics::ack(accessor, name, ID, (0, 1), TopicGeneration::ANY, deadline()).await?;
         fetch(Instant::now() + WAIT).await
     };
     succeeded(client.trial.abandon(request).await)?;
-    topics::seek(frontend, name, ID, 0, TopicGeneration::ANY, deadline()).await?;
+    topics::seek(accessor, name, ID, 0, TopicGeneration::ANY, deadline()).await?;
     Ok(())
 }
 
 async fn remove_topic(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     publish(&client).await?;
-    let request = topics::remove(frontend, name, deadline());
+    let request = topics::remove(accessor, name, deadline());
     succeeded(client.trial.abandon(request).await)
 }

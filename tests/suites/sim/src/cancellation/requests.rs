@@ -44,21 +44,21 @@ async fn put_with_missing_lease(client: TrialClient) -> TrialResult {
 async fn delete_key(client: TrialClient) -> TrialResult {
     let [key, _] = client.keys();
     client.put(&key, 0).await?;
-    let request = client.frontend.delete_if_there(key, deadline());
+    let request = client.accessor.delete_if_there(key, deadline());
     succeeded(client.trial.abandon(request).await)
 }
 
 async fn read_key(client: TrialClient) -> TrialResult {
-    let (frontend, [key, _]) = (&client.frontend, client.keys());
+    let (accessor, [key, _]) = (&client.accessor, client.keys());
     let at = client.put(&key, 0).await?;
     let request = async {
-        frontend.get(key.clone(), false, at, deadline()).await?;
-        frontend.get_global(key.clone(), false, deadline()).await?;
-        frontend
+        accessor.get(key.clone(), false, at, deadline()).await?;
+        accessor.get_global(key.clone(), false, deadline()).await?;
+        accessor
             .get_at(key.clone(), false, Some(at), at, deadline())
             .await?;
-        frontend.near_revision(&[], deadline()).await?;
-        frontend
+        accessor.near_revision(&[], deadline()).await?;
+        accessor
             .history(key.clone(), at.0 + 1, 10, deadline())
             .await
     };
@@ -78,8 +78,8 @@ async fn list_across_groups(client: TrialClient) -> TrialResult {
         ..latest.clone()
     };
     let request = async {
-        client.frontend.list(&latest, at, deadline()).await?;
-        client.frontend.list(&snapshot, at, deadline()).await
+        client.accessor.list(&latest, at, deadline()).await?;
+        client.accessor.list(&snapshot, at, deadline()).await
     };
     succeeded(client.trial.abandon(request).await)
 }
@@ -89,7 +89,7 @@ async fn batch(client: TrialClient) -> TrialResult {
     let ops = vec![Op::Write(write(&written, 0)), Op::Get { key }];
     let results = client
         .trial
-        .abandon(client.frontend.batch(ops, deadline()))
+        .abandon(client.accessor.batch(ops, deadline()))
         .await;
     ensure(
         results.iter().flatten().all(Result::is_ok),
@@ -103,7 +103,7 @@ async fn write_across_groups(client: TrialClient) -> TrialResult {
     let txn = TxnBuilder::new().put(&first, Put { lease, ..put(1) });
     let txn = txn.put(&second, put(1));
     let request = client
-        .frontend
+        .accessor
         .execute(txn, client.idempotency_key(), deadline());
     succeeded(client.trial.abandon(request).await)
 }
@@ -113,8 +113,8 @@ async fn read_and_fail_comparison_across_groups(client: TrialClient) -> TrialRes
     let reads = TxnBuilder::new().read(&first).read(&second);
     let unmet = TxnBuilder::new().if_there(&first).put(&second, put(1));
     let request = async {
-        client.frontend.execute(reads, None, deadline()).await?;
-        client.frontend.execute(unmet, None, deadline()).await
+        client.accessor.execute(reads, None, deadline()).await?;
+        client.accessor.execute(unmet, None, deadline()).await
     };
     succeeded(client.trial.abandon(request).await)
 }
@@ -122,43 +122,43 @@ async fn read_and_fail_comparison_across_groups(client: TrialClient) -> TrialRes
 async fn delete_prefix(client: TrialClient) -> TrialResult {
     client.put_both(0).await?;
     let txn = TxnBuilder::new().remove_below(&"/k/".into());
-    let request = client.frontend.execute(txn, None, deadline());
+    let request = client.accessor.execute(txn, None, deadline());
     succeeded(client.trial.abandon(request).await)
 }
 
 async fn grant_lease(client: TrialClient) -> TrialResult {
-    let request = client.frontend.grant(None, TTL_S, None, deadline());
+    let request = client.accessor.grant(None, TTL_S, None, deadline());
     succeeded(client.trial.abandon(request).await)
 }
 
 async fn renew_read_and_revoke_lease(client: TrialClient) -> TrialResult {
-    let frontend = &client.frontend;
-    let id = frontend.grant(None, TTL_S, None, deadline()).await?.id;
+    let accessor = &client.accessor;
+    let id = accessor.grant(None, TTL_S, None, deadline()).await?.id;
     client.put_both(id).await?;
     let request = async {
-        frontend.keep_all_alive(vec![id], deadline()).await?;
-        let lease = frontend.lease(id, deadline()).await?;
-        frontend.lease_keys(&lease, deadline()).await?;
-        frontend.leases(deadline()).await?;
-        frontend.revoke(id, deadline()).await
+        accessor.keep_all_alive(vec![id], deadline()).await?;
+        let lease = accessor.lease(id, deadline()).await?;
+        accessor.lease_keys(&lease, deadline()).await?;
+        accessor.leases(deadline()).await?;
+        accessor.revoke(id, deadline()).await
     };
     succeeded(client.trial.abandon(request).await)
 }
 
 /// The collector removes history only up to the floor that the placement group has recorded.
 async fn raise_floor(client: TrialClient) -> TrialResult {
-    let (frontend, [key, _]) = (&client.frontend, client.keys());
-    frontend
+    let (accessor, [key, _]) = (&client.accessor, client.keys());
+    accessor
         .change_holds(HoldCommand::Enable(true), deadline())
         .await?;
     let old = client.put(&key, 0).await?;
     let floor = client.put(&key, 0).await?;
-    let request = frontend.raise_floor(floor, false, deadline());
+    let request = accessor.raise_floor(floor, false, deadline());
     succeeded(client.trial.abandon(request).await)?;
     sleep(SETTLE).await;
-    let read = frontend.get_at(key, false, Some(old), Revision(0), deadline());
+    let read = accessor.get_at(key, false, Some(old), Revision(0), deadline());
     let is_enforced = read.await.is_err();
-    let is_recorded = frontend.holds(deadline()).await?.floor >= floor.0;
+    let is_recorded = accessor.holds(deadline()).await?.floor >= floor.0;
     ensure(
         is_enforced == is_recorded,
         "the groups and the catalog have different floors",
@@ -167,6 +167,6 @@ async fn raise_floor(client: TrialClient) -> TrialResult {
 
 async fn compact(client: TrialClient) -> TrialResult {
     let revision = client.put_both(0).await?;
-    let request = client.frontend.compact(revision, deadline());
+    let request = client.accessor.compact(revision, deadline());
     succeeded(client.trial.abandon(request).await)
 }

@@ -59,7 +59,7 @@ async fn watch(client: &TrialClient, from: Option<Revision>) -> TrialResult<Watc
         strict: true,
         ..WatchSpec::default()
     };
-    let mut watches = client.frontend.watches();
+    let mut watches = client.accessor.watches();
     watches.open(0, &spec, deadline()).await?;
     Ok(watches)
 }
@@ -86,17 +86,17 @@ async fn drop_watches(client: TrialClient) -> TrialResult {
 }
 
 async fn drop_observer(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     let queue = elections::queue(name);
-    let request = Observer::begin(frontend, &queue, deadline());
+    let request = Observer::begin(accessor, &queue, deadline());
     succeeded(client.trial.abandon(request).await)
 }
 
 async fn drop_subscription(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     recipes::publish(&client).await?;
     let request = async {
-        let opened = Subscription::open(frontend, name, StartOffset::First, deadline());
+        let opened = Subscription::open(accessor, name, StartOffset::First, deadline());
         let mut stream = opened.await?;
         stream.next().await?;
         let is_idle = timeout(SETTLE, stream.next()).await.is_err();
@@ -112,22 +112,22 @@ async fn resume_watch(client: TrialClient) -> TrialResult {
 }
 
 async fn resume_observer(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
-    let mut stream = Observer::begin(frontend, &elections::queue(name), deadline()).await?;
+    let (accessor, name) = client.object();
+    let mut stream = Observer::begin(accessor, &elections::queue(name), deadline()).await?;
     let (_, leader) = resumed!(client, stream.next(), queues::campaign(&client));
     ensure(leader.is_some(), "the leader is missing")
 }
 
 async fn resume_member_watch(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
-    let mut stream = MemberWatch::open(frontend, name, deadline()).await?;
+    let (accessor, name) = client.object();
+    let mut stream = MemberWatch::open(accessor, name, deadline()).await?;
     let events = resumed!(client, stream.next(), recipes::join(&client));
     ensure(events.len() == 1, "the member is missing")
 }
 
 async fn resume_service_watch(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
-    let mut stream = ServiceWatch::open(frontend, name, Freshness::Latest, deadline()).await?;
+    let (accessor, name) = client.object();
+    let mut stream = ServiceWatch::open(accessor, name, Freshness::Latest, deadline()).await?;
     resumed!(
         client,
         stream.changed(),
@@ -137,17 +137,17 @@ async fn resume_service_watch(client: TrialClient) -> TrialResult {
 }
 
 async fn resume_config_watch(client: TrialClient) -> TrialResult {
-    let (frontend, path) = (&client.frontend, recipes::config_path(&client));
-    let mut stream = ConfigWatch::open(frontend, &path, frontend.highest(), deadline()).await?;
+    let (accessor, path) = (&client.accessor, recipes::config_path(&client));
+    let mut stream = ConfigWatch::open(accessor, &path, accessor.highest(), deadline()).await?;
     let (changes, _) = resumed!(client, stream.next(), recipes::set_config(&client));
     ensure(changes.contains_key(&path), "the publication is missing")
 }
 
 /// The first message comes from a listing, and the second from the watch.
 async fn resume_subscription(client: TrialClient) -> TrialResult {
-    let (frontend, name) = client.object();
+    let (accessor, name) = client.object();
     recipes::publish(&client).await?;
-    let mut stream = Subscription::open(frontend, name, StartOffset::First, deadline()).await?;
+    let mut stream = Subscription::open(accessor, name, StartOffset::First, deadline()).await?;
     let mut offsets = Vec::new();
     resumed!(
         client,

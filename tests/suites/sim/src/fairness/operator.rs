@@ -123,7 +123,7 @@ async fn catalog(client: Prober) -> Option<()> {
 
 async fn accounts(client: Prober) -> Option<()> {
     let change = Change::AddRole("fair".to_owned());
-    let request = client.frontend.change_accounts(change, client.deadline());
+    let request = client.accessor.change_accounts(change, client.deadline());
     client.request("Operate.change_accounts", request).await?;
     Some(())
 }

@@ -5,7 +5,7 @@ use std::fmt::{Debug, Display};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_api::WriteAction;
 use caucus_api::shard::Write;
 use caucus_api::txn::TxnBuilder;
@@ -40,7 +40,7 @@ macro_rules! probe {
     ($client:ident, $module:ident :: $function:ident ($($argument:expr),*)) => {
         $client.request(
             concat!(stringify!($module), "::", stringify!($function)),
-            $module::$function(&$client.frontend, $($argument,)* $client.deadline()),
+            $module::$function(&$client.accessor, $($argument,)* $client.deadline()),
         ).await
     };
 }
@@ -59,7 +59,7 @@ pub(super) struct ProbeResults {
 pub(super) struct Prober {
     /// The router, whose timeout is the bound of a request.
     pub(super) router: Router,
-    pub(super) frontend: Frontend,
+    pub(super) accessor: Accessor,
     /// Directories of three groups, in key order. The first group therefore coordinates the transactions.
     pub(super) directories: Arc<[String]>,
     /// A lease that outlasts the phase.

@@ -59,7 +59,7 @@ async fn serializable_reads(client: Prober) -> Option<()> {
     let (revision, is_near) = probe!(client.near_revision(&spans))?;
     probe!(client.get_near(client.key(1, HOT), false, (revision, false)));
     let mut all = listing(ROOT.into());
-    (all.revision, all.near) = (Some(revision), is_near);
+    (all.revision, all.prefers_local) = (Some(revision), is_near);
     probe!(client.list(&all, Revision(0)), "serializable").map(drop)
 }
 
@@ -153,7 +153,7 @@ async fn back_up(client: &Prober, after: Option<Revision>) -> Result<(), String>
         after,
         ..BackupSelection::default()
     };
-    let contents = client.frontend.contents(wanted, client.deadline());
+    let contents = client.accessor.contents(wanted, client.deadline());
     let (_, mut contents) = contents.await.map_err(describe)?;
     let mut arrived = BytesMut::new();
     while let Some(chunk) = contents.next().await {

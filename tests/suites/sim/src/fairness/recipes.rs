@@ -118,7 +118,7 @@ async fn read_config(client: Prober) -> Option<()> {
 async fn read_schemas(client: Prober) -> Option<()> {
     let path = path(PATHS[0]);
     let lookup = async {
-        match schema::get(&client.frontend, &path, client.deadline()).await {
+        match schema::get(&client.accessor, &path, client.deadline()).await {
             Err(config::Error::NoSchema(_)) => Ok(()),
             result => result.map(drop),
         }
@@ -309,12 +309,12 @@ async fn consume(client: &Prober, member: &str) -> Option<()> {
         CancellationToken::new(),
     );
     let fetch = topics::fetch(
-        &client.frontend,
+        &client.accessor,
         SHARED,
         SHARED,
         claim,
         (Instant::now(), &stop),
-        client.frontend.options().timeout,
+        client.accessor.options().timeout,
     );
     let fetched = client.request("topics::fetch", fetch).await?;
     for message in fetched.messages {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use caucus_access::Frontend;
+use caucus_access::Accessor;
 use caucus_ring::ClusterMap;
 use caucus_router::RouterOptions;
 use serde_json::{Value, json};
@@ -140,7 +140,7 @@ fn clients(world: &SimWorld) -> Option<Vec<Prober>> {
         // Only a participant holds locks, so the lease has its home in one.
         let home = map.locate(directories[1].as_bytes()).1;
         Some(Prober {
-            frontend: Frontend::new(router.clone(), alive.auth_cache, None),
+            accessor: Accessor::new(router.clone(), alive.auth_cache, None),
             router,
             directories,
             lease: (1..1000).find(|id| map.owner(map.ring().lease_vnode(*id)) == home)?,

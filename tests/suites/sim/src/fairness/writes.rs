@@ -2,7 +2,7 @@
 
 use caucus_api::shard::{NoOpMode, ZnodeStep, Znodes};
 use caucus_api::txn::TxnBuilder;
-use caucus_api::{TxnOp, TxnOpAnswer, ZnodeStepKind, znode};
+use caucus_api::{TxnOp, TxnOpResponse, ZnodeStepKind, znode};
 use caucus_router::{IdempotencyKey, Op};
 
 use super::prober::{HOT, ProbeScript, Prober, describe, plain_put, probe, require};
@@ -33,8 +33,8 @@ async fn one_group(client: Prober) -> Option<()> {
     client.transact("Operation.txn", nested).await;
     let operations = vec![Op::Write(plain_put(client.key(0, HOT))), Op::Get { key }];
     let batch = async {
-        let answers = client.router.batch(operations, client.deadline()).await;
-        require(answers.iter().all(Result::is_ok), &answers)
+        let responses = client.router.batch(operations, client.deadline()).await;
+        require(responses.iter().all(Result::is_ok), &responses)
     };
     client.request("Router::batch", batch).await
 }
@@ -109,7 +109,7 @@ async fn change_znodes(client: &Prober, unit: Znodes) -> Result<(), String> {
     let txn = TxnBuilder::new().operation(TxnOp::Znodes(unit)).build();
     let result = client.router.txn(txn, None, client.deadline()).await;
     let done = result.map_err(describe)?.done;
-    let answer = done.answers.first().and_then(|it| it.answer.as_ref());
-    let is_applied = matches!(answer, Some(TxnOpAnswer::Znodes(it)) if it.refusal == 0);
+    let response = done.responses.first().and_then(|it| it.response.as_ref());
+    let is_applied = matches!(response, Some(TxnOpResponse::Znodes(it)) if it.refusal == 0);
     require(is_applied, &done)
 }

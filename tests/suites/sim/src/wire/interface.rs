@@ -51,7 +51,7 @@ impl SimNetwork {
 
 impl Net for HostNet {
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
-        let (connected, answer) = oneshot::channel();
+        let (connected, response) = oneshot::channel();
         let mut inner = self.wire.lock();
         let to = host(&addr).filter(|host| *host < inner.machines.len());
         if let Some(to) = to {
@@ -65,8 +65,8 @@ impl Net for HostNet {
             inner.plan(due, event);
         }
         Box::pin(async move {
-            let answer = answer.await.map_err(|_| io::ErrorKind::NotFound)?;
-            Ok(Box::new(answer?) as Box<dyn Socket>)
+            let response = response.await.map_err(|_| io::ErrorKind::NotFound)?;
+            Ok(Box::new(response?) as Box<dyn Socket>)
         })
     }
 }

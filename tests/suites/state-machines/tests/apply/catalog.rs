@@ -318,7 +318,7 @@ fn recoveries_apply_after_the_highest_ids() {
     let mut commands = setup(&mut StepChoices::new(&[0, 0, 0, 127], 0));
     commands.push(Command::CreateGroups(vec![last]));
     for command in commands {
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
     }
     let recovery = CatalogRecovery {
         lost_nodes: vec![u32::MAX],
@@ -328,7 +328,7 @@ fn recoveries_apply_after_the_highest_ids() {
     for _ in 0..2 {
         catalog
             .apply(Command::Recover(recovery.clone()))
-            .answer
+            .response
             .unwrap();
     }
 }
@@ -347,10 +347,10 @@ fn new_groups_have_no_learners() {
             replica.role = ReplicaRole::Learner;
             let fault = GroupFault::InitialLearner;
             assert_eq!(
-                catalog.apply(invalid).answer,
+                catalog.apply(invalid).response,
                 Err(Refusal::Group { group, fault })
             );
         }
-        catalog.apply(command).answer.unwrap();
+        catalog.apply(command).response.unwrap();
     }
 }

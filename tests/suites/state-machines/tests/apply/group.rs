@@ -13,7 +13,7 @@ use caucus_api::shard::{
 };
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_api::{
-    CommandBody, ConditionKind, IngestStep, LeaseStepKind, TxnOp, TxnOpAnswer, WriteAction,
+    CommandBody, ConditionKind, IngestStep, LeaseStepKind, TxnOp, TxnOpResponse, WriteAction,
     ZnodeStepKind,
 };
 use caucus_fuzz::StepBytes;
@@ -280,7 +280,13 @@ impl<'a> FuzzedGroup<'a> {
         for (write, verdict) in writes.iter().zip(applied.verdicts) {
             let action = write.action.as_ref().unwrap();
             match (action, verdict) {
-                (_, WriteVerdict::Refused(_) | WriteVerdict::Committed { answers: None, .. }) => {
+                (
+                    _,
+                    WriteVerdict::Refused(_)
+                    | WriteVerdict::Committed {
+                        responses: None, ..
+                    },
+                ) => {
                     continue;
                 }
                 (_, WriteVerdict::Prepared { attempt, .. }) => {
@@ -321,11 +327,13 @@ impl<'a> FuzzedGroup<'a> {
                 .flat_map(|it| &it.operation)
                 .map(Variants::kind_name),
         );
-        for (step, answer) in txn::chosen(tree, &done.path).iter().zip(&done.answers) {
-            match (&step.operation.operation, &answer.answer) {
+        for (step, response) in txn::chosen(tree, &done.path).iter().zip(&done.responses) {
+            match (&step.operation.operation, &response.response) {
                 (Some(TxnOp::Lease(it)), _) => _ = executed.insert(it.kind().kind_name()),
                 (Some(TxnOp::Change(it)), _) => executed.extend(it.by.iter().map(By::kind_name)),
-                (Some(TxnOp::Znodes(it)), Some(TxnOpAnswer::Znodes(done))) if done.refusal == 0 => {
+                (Some(TxnOp::Znodes(it)), Some(TxnOpResponse::Znodes(done)))
+                    if done.refusal == 0 =>
+                {
                     executed.extend(it.steps.iter().map(|step| step.kind().kind_name()));
                 }
                 _ => {}

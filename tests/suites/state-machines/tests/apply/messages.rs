@@ -189,9 +189,9 @@ fn part(d: &mut StepChoices<'_>) -> Part {
                 kind: d.code(15),
             }]
         }),
-        answers: d.list(|d| VotedAnswer {
+        responses: d.list(|d| VotedResponse {
             operation: d.u32(),
-            answer: Some(Answer { answer: None }),
+            response: Some(OpResponse { response: None }),
         }),
     }
 }

@@ -19,11 +19,11 @@ async fn open(channel: Channel, wants_leader: bool) -> Streaming<WatchResponse> 
         let headers = request.metadata_mut();
         headers.insert("hasleader", "true".parse().expect("a value"));
     }
-    let answers = WatchClient::new(channel).watch(request).await;
-    let mut answers = answers.expect("a stream").into_inner();
-    let created = answers.message().await.expect("the stream failed");
+    let responses = WatchClient::new(channel).watch(request).await;
+    let mut responses = responses.expect("a stream").into_inner();
+    let created = responses.message().await.expect("the stream failed");
     assert!(created.expect("the stream ended unexpectedly").created);
-    answers
+    responses
 }
 
 #[test]

@@ -185,7 +185,11 @@ impl SessionLives {
         while lifetimes.contains(&None) && started.elapsed() < EXPIRY_WAIT {
             sleep(Duration::from_millis(250)).await;
             for (observer, lifetime) in self.pair.session(OBSERVER).iter_mut().zip(&mut lifetimes) {
-                if observer.probe(Request::Exists(read(&marker))).await?.answer == Err(Code::NoNode)
+                if observer
+                    .probe(Request::Exists(read(&marker)))
+                    .await?
+                    .response
+                    == Err(Code::NoNode)
                 {
                     lifetime.get_or_insert(started.elapsed());
                 }

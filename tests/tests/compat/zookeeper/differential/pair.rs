@@ -7,7 +7,7 @@ use caucus_zookeeper_wire::client::{Client, ZkReply};
 use caucus_zookeeper_wire::{ConnectResponse, EventType, Path, Request, WatcherEvent};
 use futures::future::{try_join, try_join_all};
 
-use super::answers::ZkNumbering;
+use super::responses::ZkNumbering;
 use super::watches::RecordedWatches;
 use super::{Compared, SERVERS, ZkCoverage};
 
@@ -44,7 +44,7 @@ impl ComparedSession {
         self.client.flush().await.map_err(failed)?;
         let mut replies = Vec::new();
         for request in requests {
-            let reply = self.client.answer().await.map_err(failed)?;
+            let reply = self.client.respond().await.map_err(failed)?;
             for event in self.client.take_events() {
                 self.watches.on_event(&event);
                 self.events.push(event);
@@ -161,7 +161,7 @@ impl ZkServerPair {
                 let [theirs, ours] = self.session(id);
                 return differs(&what, &&theirs.events[..due], &&ours.events[..arrived]);
             }
-            match theirs.answer {
+            match theirs.response {
                 Ok(_) => self.count(Request::name(request.kind())),
                 Err(code) => self.count(&format!("{code:?}")),
             }

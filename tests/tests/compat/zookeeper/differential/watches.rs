@@ -20,7 +20,7 @@ pub(super) struct RecordedWatches(BTreeSet<(String, i32, bool)>);
 
 impl RecordedWatches {
     pub(super) fn on_reply(&mut self, request: &Request, reply: &ZkReply) {
-        let (path, kind) = match (request, &reply.answer) {
+        let (path, kind) = match (request, &reply.response) {
             (Request::Exists(read), Ok(_) | Err(Code::NoNode))
             | (Request::GetData(read), Ok(_))
                 if read.watch =>
@@ -36,7 +36,7 @@ impl RecordedWatches {
             }
             _ => return,
         };
-        self.0.insert((path.clone(), kind, reply.answer.is_err()));
+        self.0.insert((path.clone(), kind, reply.response.is_err()));
     }
 
     pub(super) fn on_event(&mut self, event: &WatcherEvent) {

@@ -39,8 +39,8 @@ struct ContendedZnodes {
 
 async fn call(client: &mut Client, request: Request) -> Result<ZkResponse> {
     let name = Request::name(request.kind());
-    let answer = client.call(request).await?.answer;
-    answer.map_err(|code| Error::other(format!("{name} failed with {code:?}")))
+    let response = client.call(request).await?.response;
+    response.map_err(|code| Error::other(format!("{name} failed with {code:?}")))
 }
 
 fn take_events(client: &mut Client) -> ZkEventList {
@@ -119,7 +119,10 @@ impl ContendedZnodes {
                 client.enqueue(Request::Multi([&start[..], &[last]].concat()));
             }
             client.flush().await?;
-            let (failed, done) = (client.answer().await?.answer, client.answer().await?.answer);
+            let (failed, done) = (
+                client.respond().await?.response,
+                client.respond().await?.response,
+            );
             let refusal =
                 ZkResponse::Multi([Code::Ok, Code::Ok, Code::BadVersion].map(Refused).into());
             require!(failed == Ok(refusal), "a failing multi returned {failed:?}");

@@ -11,7 +11,7 @@ use hyper::header::CONTENT_TYPE;
 
 use super::super::lines::ImportLine;
 use super::conditional;
-use crate::endpoints::{Ask, Endpoints, Error};
+use crate::endpoints::{ApiRequest, Endpoints, Error};
 use crate::request::body;
 
 /// The result of sending a chunk.
@@ -205,10 +205,10 @@ impl Sender {
 
     /// The request is not `repeatable`, so each attempt gets its full timeout. An attempt that is abandoned earlier may
     /// still run, and overwrite a later line.
-    fn request(&self, lines: &[ImportLine]) -> Ask {
+    fn request(&self, lines: &[ImportLine]) -> ApiRequest {
         let puts = lines.iter().map(ImportLine::put);
         let operations = puts.map(BatchOperation::Put).collect();
-        Ask::new(Method::POST, "/v1/batch".to_owned())
+        ApiRequest::new(Method::POST, "/v1/batch".to_owned())
             .header(CONTENT_TYPE, "application/json")
             .expect("the header is valid")
             .body(body(&BatchRequest { operations }))

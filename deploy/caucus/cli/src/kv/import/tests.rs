@@ -32,7 +32,7 @@ impl Fake {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let fake = Arc::clone(&fake);
-                let service = service_fn(move |request| Arc::clone(&fake).answer(request));
+                let service = service_fn(move |request| Arc::clone(&fake).respond(request));
                 let http = hyper::server::conn::http1::Builder::new();
                 tokio::spawn(http.serve_connection(TokioIo::new(stream), service));
             }
@@ -40,7 +40,7 @@ impl Fake {
         url
     }
 
-    async fn answer(
+    async fn respond(
         self: Arc<Self>,
         request: Request<Incoming>,
     ) -> Result<Response<Full<Bytes>>, hyper::Error> {

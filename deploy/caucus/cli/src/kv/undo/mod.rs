@@ -119,8 +119,8 @@ pub(super) async fn run(args: UndoArgs) -> Result<(), Fatal> {
 fn confirm(writes: u64) -> Result<(), Fatal> {
     let keys = if writes == 1 { "key" } else { "keys" };
     let refusal = "standard input is not a terminal; pass --yes to apply the undo";
-    let answer = prompt(&format!("Change {writes} {keys}? [y/N]"), refusal)?;
-    match answer.to_lowercase().as_str() {
+    let response = prompt(&format!("Change {writes} {keys}? [y/N]"), refusal)?;
+    match response.to_lowercase().as_str() {
         "y" | "yes" => Ok(()),
         _ => Err(Fatal::failed("the undo was cancelled; nothing was changed")),
     }

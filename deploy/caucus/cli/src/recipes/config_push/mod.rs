@@ -19,7 +19,7 @@ use self::files::NamePattern;
 use self::plan::FileChange;
 use super::config::at;
 use super::request::RecipeArgs;
-use crate::endpoints::Ask;
+use crate::endpoints::ApiRequest;
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::terminal::{self, Screen, Tone};
@@ -202,7 +202,7 @@ async fn check_schemas(client: &Client, changes: &[FileChange]) -> Result<(), Fa
             continue;
         };
         let path = at(&change.path).flag("validate", true);
-        let request = Ask::new(Method::PUT, path.0).body(bytes.clone());
+        let request = ApiRequest::new(Method::PUT, path.0).body(bytes.clone());
         let request = request.header(CONTENT_TYPE, content_type)?;
         if let Err(error) = client.endpoints().send_for_text(&request).await {
             let path = &change.path;

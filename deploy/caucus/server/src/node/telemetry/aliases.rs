@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use caucus_frontend::metrics::{self as frontend, grpc_service};
+use caucus_frontend::metrics::{self as accessor, grpc_service};
 use caucus_metrics::text::{ScrapeLine, TextSample};
 
 /// A metric family and its alias.
@@ -42,17 +42,17 @@ pub(super) const ALIASES: [Alias; 9] = [
         label: to_member,
     },
     Alias {
-        family: frontend::ETCD_REQUESTS_STARTED_TOTAL,
+        family: accessor::ETCD_REQUESTS_STARTED_TOTAL,
         name: "grpc_server_started_total",
         label: of_grpc,
     },
     Alias {
-        family: frontend::ETCD_REQUESTS_TOTAL,
+        family: accessor::ETCD_REQUESTS_TOTAL,
         name: "grpc_server_handled_total",
         label: of_grpc,
     },
     Alias {
-        family: frontend::ETCD_REQUEST_DURATION_SECONDS,
+        family: accessor::ETCD_REQUEST_DURATION_SECONDS,
         name: "grpc_server_handling_seconds",
         label: of_grpc,
     },

@@ -36,16 +36,16 @@ pub(crate) struct Fake {
 struct Guard(UnboundedSender<FakeWatchEvent>);
 
 impl Guard {
-    fn answer(
+    fn respond(
         &self,
         request: Result<pb::WatchRequest, Status>,
     ) -> Option<Result<pb::WatchResponse, Status>> {
-        let answer = answer(request);
-        if matches!(&answer, Ok(answer) if answer.canceled && answer.watch_id == 0) {
+        let response = respond(request);
+        if matches!(&response, Ok(response) if response.canceled && response.watch_id == 0) {
             let _ = self.0.send(FakeWatchEvent::Cancelled);
             return None;
         }
-        Some(answer)
+        Some(response)
     }
 }
 
@@ -55,7 +55,7 @@ impl Drop for Guard {
     }
 }
 
-fn answer(request: Result<pb::WatchRequest, Status>) -> Result<pb::WatchResponse, Status> {
+fn respond(request: Result<pb::WatchRequest, Status>) -> Result<pb::WatchResponse, Status> {
     let mut answer = pb::WatchResponse::default();
     match request?.request_union {
         Some(RequestUnion::CreateRequest(create)) => {
@@ -107,10 +107,10 @@ impl Watch for Fake {
         };
         let guard = Guard(self.seen.clone());
         let requests = request.into_inner();
-        let answers = requests.filter_map(move |request| future::ready(guard.answer(request)));
-        let answers = answers.chain(stream::iter([Ok(event)]));
-        let answers = answers.chain(stream::pending());
-        Ok(Response::new(Box::pin(answers)))
+        let responses = requests.filter_map(move |request| future::ready(guard.respond(request)));
+        let responses = responses.chain(stream::iter([Ok(event)]));
+        let responses = responses.chain(stream::pending());
+        Ok(Response::new(Box::pin(responses)))
     }
 }
 
@@ -127,7 +127,7 @@ partly! {
             &self,
             request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
         ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-            let answers = request.into_inner().map(|request| {
+            let responses = request.into_inner().map(|request| {
                 let id = request?.id;
                 Ok(pb::LeaseKeepAliveResponse {
                     id,
@@ -135,7 +135,7 @@ partly! {
                     ..pb::LeaseKeepAliveResponse::default()
                 })
             });
-            Ok(Response::new(Box::pin(answers)))
+            Ok(Response::new(Box::pin(responses)))
         }
     }
 }
@@ -160,11 +160,11 @@ partly! {
                 2
             };
             let leader = || Ok(election::LeaderResponse::default());
-            let answers = stream::iter((0..leaders).map(move |_| leader()));
+            let responses = stream::iter((0..leaders).map(move |_| leader()));
             let error = stream::iter([Err(Status::unavailable("gone"))]);
             // The gateway must stop at the error, although the stream stays open.
-            let answers = answers.chain(error).chain(stream::pending());
-            Ok(Response::new(Box::pin(answers)))
+            let responses = responses.chain(error).chain(stream::pending());
+            Ok(Response::new(Box::pin(responses)))
         }
     }
 }

@@ -11,14 +11,14 @@ pub(crate) const BEHIND_MAX: u32 = 4;
 
 /// The state and results of this node's rounds.
 #[derive(Default)]
-pub(crate) struct Near {
+pub(crate) struct SerializableReads {
     pub(crate) found: watch::Sender<RoundResult>,
     rounds: Mutex<Rounds>,
     /// The highest revision returned without a round, which later reads must not fall below.
     floor: Mutex<u64>,
 }
 
-impl Near {
+impl SerializableReads {
     pub(crate) fn floor(&self) -> u64 {
         *self.floor.lock().expect("the mutex is not poisoned")
     }

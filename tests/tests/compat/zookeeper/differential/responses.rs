@@ -17,8 +17,9 @@ pub(super) struct ZkNumbering {
 
 impl ZkNumbering {
     pub(super) fn same_reply(&mut self, request: &Request, [theirs, ours]: [&ZkReply; 2]) -> bool {
-        let (Ok(mut expected), Ok(mut found)) = (theirs.answer.clone(), ours.answer.clone()) else {
-            return theirs.answer == ours.answer;
+        let (Ok(mut expected), Ok(mut found)) = (theirs.response.clone(), ours.response.clone())
+        else {
+            return theirs.response == ours.response;
         };
         let mut stats = normalize(&mut expected)
             .into_iter()

@@ -16,14 +16,14 @@ use crate::{Audit, CallerIdentity, Passwords, UsageTracker};
 
 /// A router that acts for one principal and enforces its permissions (`access`). Clones are cheap.
 #[derive(Clone)]
-pub struct Frontend {
-    pub(crate) shared: Arc<FrontendShared>,
+pub struct Accessor {
+    pub(crate) shared: Arc<AccessorShared>,
     pub(crate) caller: Arc<CallerIdentity>,
     /// The user's request that the operations of this handle belong to.
     pub(crate) request: Option<Arc<RequestScope>>,
 }
 
-pub(crate) struct FrontendShared {
+pub(crate) struct AccessorShared {
     pub(crate) router: Router,
     pub(crate) auth_cache: AuthCache,
     pub(crate) audit: Option<Audit>,
@@ -37,12 +37,12 @@ pub(crate) struct FrontendShared {
     extensions: Extensions,
 }
 
-impl Frontend {
+impl Accessor {
     /// Creates an anonymous handle. A node shares one between all protocols; its own work uses
     /// [`as_system`](Self::as_system).
-    pub fn new(router: Router, auth_cache: AuthCache, audit: Option<Audit>) -> Frontend {
-        Frontend {
-            shared: Arc::new(FrontendShared {
+    pub fn new(router: Router, auth_cache: AuthCache, audit: Option<Audit>) -> Accessor {
+        Accessor {
+            shared: Arc::new(AccessorShared {
                 router,
                 auth_cache,
                 audit,
@@ -66,7 +66,7 @@ impl Frontend {
     }
 }
 
-impl fmt::Debug for Frontend {
+impl fmt::Debug for Accessor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Frontend").finish_non_exhaustive()
     }

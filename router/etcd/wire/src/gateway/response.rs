@@ -19,9 +19,9 @@ enum GatewayLine<T> {
     Error(StreamError),
 }
 
-pub(super) fn line<T: Serialize>(answer: Result<T, Status>) -> Bytes {
-    let line = match answer {
-        Ok(answer) => GatewayLine::Result(answer),
+pub(super) fn line<T: Serialize>(response: Result<T, Status>) -> Bytes {
+    let line = match response {
+        Ok(response) => GatewayLine::Result(response),
         Err(status) => GatewayLine::Error(StreamError::from(&status)),
     };
     let mut text = serde_json::to_vec(&line).unwrap_or_default();
@@ -60,16 +60,16 @@ impl From<&Status> for StreamError {
     }
 }
 
-pub(super) async fn success(answer: impl Message + Serialize + 'static) -> Response {
-    if answer.encoded_len() <= INLINE_BYTES_MAX {
-        return encode(&answer);
+pub(super) async fn success(response: impl Message + Serialize + 'static) -> Response {
+    if response.encoded_len() <= INLINE_BYTES_MAX {
+        return encode(&response);
     }
-    let encoded = tokio::task::spawn_blocking(move || encode(&answer)).await;
+    let encoded = tokio::task::spawn_blocking(move || encode(&response)).await;
     encoded.unwrap_or_else(|error| failure(&Status::internal(error.to_string())))
 }
 
-fn encode(answer: &impl Serialize) -> Response {
-    match serde_json::to_vec(answer) {
+fn encode(response: &impl Serialize) -> Response {
+    match serde_json::to_vec(response) {
         Ok(text) => json_response(StatusCode::OK, text.into()),
         Err(error) => failure(&Status::internal(error.to_string())),
     }

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::endpoints::ROUND_BACKOFF;
-use crate::{Ask, Client, Error, Lease, ResumingStream, clock, encoded, key_path};
+use crate::{ApiRequest, Client, Error, Lease, ResumingStream, clock, encoded, key_path};
 
 /// The longest TTL. The value repeats `caucus_api::limits::LEASE_TTL_S_MAX`.
 const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
@@ -57,29 +57,29 @@ pub(crate) struct Acquisition {
     /// The TTL of the lease, if the response names it.
     pub(crate) ttl_s: Option<u64>,
     /// The request that ends the hold.
-    pub(crate) release: Ask,
+    pub(crate) release: ApiRequest,
 }
 
 /// A lock or a leadership, with the lease that backs it.
 #[derive(Debug)]
-pub(crate) struct HoldGuard {
+pub(crate) struct OwnershipGuard {
     pub(crate) client: Client,
     pub(crate) token: u64,
     pub(crate) key: String,
     pub(crate) lease: Lease,
-    release: Ask,
+    release: ApiRequest,
 }
 
-impl HoldGuard {
+impl OwnershipGuard {
     /// Waits up to `wait` for the hold, and then keeps its lease alive. `request` receives the remaining wait, and
     /// `accept` receives the response.
     pub(crate) async fn take<T: DeserializeOwned>(
         client: Client,
         options: GuardOptions,
         wait: Duration,
-        request: impl Fn(Duration) -> Ask,
+        request: impl Fn(Duration) -> ApiRequest,
         accept: impl Fn(T) -> Acquisition,
-    ) -> Result<HoldGuard, Error> {
+    ) -> Result<OwnershipGuard, Error> {
         let (started, mut backoff) = (Instant::now(), ROUND_BACKOFF);
         loop {
             let (sent, left) = (clock::now(), wait.saturating_sub(started.elapsed()));
@@ -94,7 +94,7 @@ impl HoldGuard {
             let delay = Duration::from_secs(options.delay_s());
             match Lease::begin_until(client.clone(), &lease, ttl_s, sent, delay, deleted).await {
                 Ok(lease) => {
-                    return Ok(HoldGuard {
+                    return Ok(OwnershipGuard {
                         client,
                         token,
                         key,
@@ -126,7 +126,7 @@ impl HoldGuard {
 /// Only a read decides. The watch triggers an early read, so a refused or stalled watch only delays the detection.
 async fn key_deleted(client: Client, key: String, token: u64, options: GuardOptions) {
     let (interval, changed) = (Duration::from_secs(options.ttl_s()) / 3, Notify::new());
-    let read = Ask::new(Method::GET, key_path(&key)).for_key(&key);
+    let read = ApiRequest::new(Method::GET, key_path(&key)).for_key(&key);
     let check = async {
         loop {
             _ = timeout(interval, changed.notified()).await;
@@ -150,7 +150,7 @@ async fn key_deleted(client: Client, key: String, token: u64, options: GuardOpti
 async fn monitor(client: &Client, key: &str, changed: &Notify) {
     let endpoints = client.endpoints();
     // The program may need all the watches that a role allows.
-    let auth = Ask::new(Method::GET, "/v1/auth".to_owned());
+    let auth = ApiRequest::new(Method::GET, "/v1/auth".to_owned());
     let auth = endpoints.send_for::<Auth>(&auth).await;
     if auth.is_ok_and(|auth| !auth.enabled || auth.unlimited_watches == Some(true)) {
         // Each connection starts with the current state, so it needs no history.

@@ -59,7 +59,7 @@ impl Router {
     /// Like `has_oracle`, but returns a stale result rather than waiting long. While the oracle responds, the call involves
     /// no data group.
     pub async fn had_oracle(&self) -> bool {
-        let was_reachable = self.shared.near.found.borrow().has_oracle;
+        let was_reachable = self.shared.serializable.found.borrow().has_oracle;
         if !was_reachable {
             return self.round_soon().await.has_oracle;
         }
@@ -68,14 +68,14 @@ impl Router {
         }
         // The round waits longer, and its result decides whether the oracle is lost.
         self.begin_round();
-        self.shared.near.found.borrow().has_oracle
+        self.shared.serializable.found.borrow().has_oracle
     }
 
     /// Returns the result of a new round, or the previous result on timeout. Returns immediately if the oracle is
     /// unavailable.
     async fn round_soon(&self) -> RoundResult {
         let number = self.begin_round();
-        let wait = match self.shared.near.found.borrow().common {
+        let wait = match self.shared.serializable.found.borrow().common {
             // This node has just started.
             0 => ROUND_MAX + ROUND_WAIT,
             _ => ROUND_WAIT,
@@ -92,13 +92,13 @@ impl Router {
         until: Instant,
         is_enough: impl FnMut(&RoundResult) -> bool,
     ) -> RoundResult {
-        let mut found = self.shared.near.found.subscribe();
+        let mut found = self.shared.serializable.found.subscribe();
         _ = timeout_at(until, found.wait_for(is_enough)).await;
         found.borrow().clone()
     }
 
     /// Returns the revision of a serializable read, and whether the ranges can be read at it without a quorum, using
-    /// [`Listing::near`](crate::Listing::near). A quorum is necessary if this node has just started.
+    /// [`Listing::serializable`](crate::Listing::serializable). A quorum is necessary if this node has just started.
     pub async fn near_revision(
         &self,
         spans: &[Span],
@@ -109,7 +109,7 @@ impl Router {
             let table = self.table();
             let groups = table.map_or_else(BTreeSet::new, |table| groups_of(&table, spans));
             // The first successful round may have begun before a read that was served without one.
-            let floor = self.shared.near.floor();
+            let floor = self.shared.serializable.floor();
             if let Some(revision) = found.common_of(&groups, floor) {
                 return Ok((Revision(revision), true));
             }
@@ -117,7 +117,7 @@ impl Router {
         match found.common == 0 && (found.ended == 0 || found.has_oracle) {
             true => {
                 let granted = self.granted(deadline).await?;
-                self.shared.near.raise_floor(granted.0);
+                self.shared.serializable.raise_floor(granted.0);
                 Ok((granted, false))
             }
             false => {
@@ -157,8 +157,8 @@ impl Router {
         deadline: Instant,
     ) -> Result<Revision, Error> {
         let table = self.serving_table(deadline).await?;
-        let near = &self.shared.near;
-        let floor = near.floor();
+        let serializable = &self.shared.serializable;
+        let floor = serializable.floor();
         let body = RequestBody::Resolve(Resolve { revision: floor });
         let groups = groups_of(&table, spans);
         let calls = groups.iter();
@@ -170,7 +170,7 @@ impl Router {
         let lowest = replies.iter().map(|reply| reply.revision).min();
         let lowest = lowest.map(|lowest| lowest.min(ceiling.max(floor)));
         if let Some(lowest) = lowest {
-            near.raise_floor(lowest);
+            serializable.raise_floor(lowest);
         }
         Ok(lowest.map_or(self.highest(), Revision))
     }
@@ -290,7 +290,7 @@ impl Router {
 
     /// Schedules a round, which starts as soon as no other is running, and returns its number.
     fn begin_round(&self) -> u64 {
-        let mut rounds = self.shared.near.rounds();
+        let mut rounds = self.shared.serializable.rounds();
         if std::mem::replace(&mut rounds.runs, true) {
             rounds.wanted = true;
             return rounds.begun + 1;
@@ -303,8 +303,8 @@ impl Router {
     async fn run_rounds(self) {
         loop {
             let found = self.find(Instant::now() + ROUND_MAX).await;
-            self.shared.near.found.send_replace(found);
-            let mut rounds = self.shared.near.rounds();
+            self.shared.serializable.found.send_replace(found);
+            let mut rounds = self.shared.serializable.rounds();
             if !std::mem::take(&mut rounds.wanted) {
                 rounds.runs = false;
                 return;
@@ -315,7 +315,7 @@ impl Router {
 
     /// Runs one round.
     async fn find(&self, deadline: Instant) -> RoundResult {
-        let before = self.shared.near.found.borrow().clone();
+        let before = self.shared.serializable.found.borrow().clone();
         let ended = before.ended + 1;
         let granted = self.granted(deadline).await;
         let found = RoundResult {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use caucus_api::shard::{Hold, PreparedRange};
+use caucus_api::shard::{PreparedRange, Undecided};
 use caucus_state::ReplicaView;
 use tokio::time::Instant;
 
@@ -19,7 +19,7 @@ const DELAY_PER_SPAN: Duration = Duration::from_micros(5);
 const RANGE_BYTES_MAX: usize = 256 << 10;
 
 /// The schedule of one session's reports during a hold.
-pub(super) struct HoldReports {
+pub(super) struct UndecidedReports {
     /// The resolved revision at which the group is held.
     resolved: u64,
     /// The time of the next report.
@@ -28,21 +28,21 @@ pub(super) struct HoldReports {
     last: Option<(u64, Instant)>,
 }
 
-impl HoldReports {
+impl UndecidedReports {
     /// Returns the schedule for the latest view, or `None` if there is nothing to report. `reach` is the poll's.
     pub(super) fn update(
-        known: Option<HoldReports>,
+        known: Option<UndecidedReports>,
         view: &ReplicaView,
         reach: u64,
         now: Instant,
-    ) -> Option<HoldReports> {
+    ) -> Option<UndecidedReports> {
         let blocks_progress =
             || reach > view.resolved && view.locks.written_ranges().next().is_some();
         if view.highest <= view.resolved && !blocks_progress() {
             return None;
         }
         let Some(mut known) = known.filter(|known| known.resolved == view.resolved) else {
-            return Some(HoldReports {
+            return Some(UndecidedReports {
                 resolved: view.resolved,
                 due: now + IDLE_INTERVAL,
                 last: None,
@@ -60,39 +60,44 @@ impl HoldReports {
     }
 
     /// Schedules the report that follows this one, and returns the message.
-    pub(super) fn send(&mut self, report: HoldReport, interests: usize, now: Instant) -> Box<Hold> {
+    pub(super) fn send(
+        &mut self,
+        report: UndecidedReport,
+        interests: usize,
+        now: Instant,
+    ) -> Box<Undecided> {
         let spans = u32::try_from(interests + report.writes).unwrap_or(u32::MAX);
         let from = now + DELAY_PER_SPAN * spans;
         self.last = Some((report.index, from + BUSY_INTERVAL));
         // After a page with events, the router may be waiting for consumers before it requests the next one.
-        self.due = match report.hold.events.is_empty() {
+        self.due = match report.undecided.events.is_empty() {
             true => from + IDLE_INTERVAL,
             false => from + BUSY_INTERVAL,
         };
-        report.hold
+        report.undecided
     }
 }
 
 /// The report of one view.
-pub(super) struct HoldReport {
-    pub(super) hold: Box<Hold>,
+pub(super) struct UndecidedReport {
+    pub(super) undecided: Box<Undecided>,
     /// The log index of the view.
     index: u64,
     /// The number of prepared writes.
     writes: usize,
 }
 
-impl HoldReport {
+impl UndecidedReport {
     /// Creates a report without a page. The confirmation of `confirmed` must precede the view.
-    pub(super) fn of(view: &ReplicaView, confirmed: u64) -> HoldReport {
+    pub(super) fn of(view: &ReplicaView, confirmed: u64) -> UndecidedReport {
         let ranges: Vec<PreparedRange> = view.locks.written_ranges().collect();
-        HoldReport {
+        UndecidedReport {
             index: view.applied.index,
             writes: ranges.len(),
-            hold: Box::new(Hold {
+            undecided: Box::new(Undecided {
                 highest: view.highest.max(confirmed),
                 prepared: disjoint(ranges, RANGE_BYTES_MAX),
-                ..Hold::default()
+                ..Undecided::default()
             }),
         }
     }
