@@ -98,7 +98,7 @@ impl Router {
 
     /// Reads a key at a revision from any replica that has caught up to that revision. `is_pinned` allows the read
     /// below the floor until the history is removed, so it requires a revision that this node has chosen.
-    pub async fn get_near(
+    pub async fn get_local(
         &self,
         key: Bytes,
         head: bool,

@@ -43,7 +43,7 @@ impl Router {
             latest.record
         } else {
             drop(latest);
-            let earlier = self.get_near(key.clone(), false, (head.revision, true), deadline);
+            let earlier = self.get_local(key.clone(), false, (head.revision, true), deadline);
             earlier.await?.record
         };
         Ok(Read {

@@ -99,7 +99,7 @@ impl Router {
 
     /// Returns the revision of a serializable read, and whether the ranges can be read at it without a quorum, using
     /// [`Listing::serializable`](crate::Listing::serializable). A quorum is necessary if this node has just started.
-    pub async fn near_revision(
+    pub async fn common_revision(
         &self,
         spans: &[Span],
         deadline: Instant,

@@ -145,8 +145,8 @@ impl Accessor {
         charge.settle(read.await)
     }
 
-    /// Reads one key from a nearby replica, like [`caucus_router::Router::get_near`]. The read requires read permission.
-    pub async fn get_near(
+    /// Reads one key from a nearby replica, like [`caucus_router::Router::get_local`]. The read requires read permission.
+    pub async fn get_local(
         &self,
         key: Bytes,
         head: bool,
@@ -154,7 +154,7 @@ impl Accessor {
         deadline: Instant,
     ) -> Result<Read, Error> {
         let charge = self.enter_get(&key, deadline).await?;
-        charge.settle(self.shared.router.get_near(key, head, at, deadline).await)
+        charge.settle(self.shared.router.get_local(key, head, at, deadline).await)
     }
 
     /// Reads past versions of a key. The read requires read permission.
@@ -521,7 +521,7 @@ unrestricted! {
     /// Rejects a revision that the oracle has not granted.
     async fn check_granted(at: Revision, deadline: Instant) -> Result<(), Error>;
     /// The revision of a serializable read of the spans, and whether nearby replicas can serve it.
-    async fn near_revision(spans: &[Span], deadline: Instant) -> Result<(Revision, bool), Error>;
+    async fn common_revision(spans: &[Span], deadline: Instant) -> Result<(Revision, bool), Error>;
     /// The revision up to which a replica of every group of the spans is complete.
     async fn lowest_revision(spans: &[Span], deadline: Instant) -> Result<Revision, Error>;
     /// Whether the oracle answers a request that is sent now.

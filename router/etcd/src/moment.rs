@@ -1,7 +1,7 @@
 //! Chooses the revision of a read.
 //!
 //! A `serializable` read needs no quorum: nearby replicas serve it at the latest revision up to which they have all
-//! changes (`Router::near_revision`). Any other read first queries the oracle.
+//! changes (`Router::common_revision`). Any other read first queries the oracle.
 
 use caucus_api::shard::Span;
 use caucus_etcd_wire::Refusal;
@@ -50,7 +50,7 @@ impl EtcdServices {
         deadline: Instant,
     ) -> Result<ReadPoint, Status> {
         if serializable {
-            let found = self.accessor.near_revision(spans, deadline).await;
+            let found = self.accessor.common_revision(spans, deadline).await;
             let (current, prefers_local) = found.map_err(refused)?;
             let current = current.max(EMPTY);
             // The client may have seen a newer revision through another node than the nearby replicas have.

@@ -43,7 +43,7 @@ async fn one(
     let read = match moment.prefers_local {
         true => {
             let at = (moment.revision(), request.revision <= 0);
-            accessor.get_near(key, head, at, deadline).await
+            accessor.get_local(key, head, at, deadline).await
         }
         false => {
             let at = (moment.at > 0).then_some(Revision(moment.at));

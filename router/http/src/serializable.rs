@@ -48,10 +48,10 @@ async fn get_once(
     at: Option<Revision>,
     deadline: Instant,
 ) -> Result<Read, Error> {
-    match near_revision(accessor, span, at, deadline).await? {
+    match common_revision(accessor, span, at, deadline).await? {
         Some((revision, true)) => {
             let at = (revision, at.is_none());
-            accessor.get_near(key, head, at, deadline).await
+            accessor.get_local(key, head, at, deadline).await
         }
         Some((revision, false)) => {
             let read = accessor.get_at(key, head, Some(revision), revision, deadline);
@@ -76,7 +76,7 @@ pub(super) async fn choose_revision(
         range: true,
         ..Span::default()
     };
-    let found = near_revision(accessor, span, listing.revision, deadline).await?;
+    let found = common_revision(accessor, span, listing.revision, deadline).await?;
     listing.prefers_local = found.is_some_and(|(_, prefers_local)| prefers_local);
     match (listing.revision, found) {
         (Some(_), _) => {}
@@ -87,13 +87,13 @@ pub(super) async fn choose_revision(
 }
 
 /// Returns the revision to read at and whether nearby replicas can serve it, or `None` if `wanted` is newer.
-async fn near_revision(
+async fn common_revision(
     accessor: &Accessor,
     span: Span,
     wanted: Option<Revision>,
     deadline: Instant,
 ) -> Result<Option<(Revision, bool)>, Error> {
-    let (latest, prefers_local) = accessor.near_revision(&[span], deadline).await?;
+    let (latest, prefers_local) = accessor.common_revision(&[span], deadline).await?;
     let is_known = latest.0 > 0 && Some(latest) >= wanted;
     Ok(is_known.then(|| (wanted.unwrap_or(latest), prefers_local)))
 }

@@ -37,7 +37,7 @@ impl Freshness {
         deadline: Instant,
     ) -> Result<(Revision, bool), Error> {
         if self == Freshness::Serializable {
-            let (revision, prefers_local) = accessor.near_revision(spans, deadline).await?;
+            let (revision, prefers_local) = accessor.common_revision(spans, deadline).await?;
             if revision.0 > 0 {
                 return Ok((revision, prefers_local));
             }

@@ -187,8 +187,6 @@ async fn a_successor_recognizes_the_retries_of_its_primary() {
     let cursor = page(&primary, start).await.next.unwrap();
     let late = outcome(primary.call(named(&primary, &key, "two", (1, 5))).await);
     let requests = page(&primary, cursor).await.requests;
-    let newest = page(&primary, RequestCursor { newest: 1, ..start }).await;
-    assert_eq!(newest.requests.len(), 1);
     primary.pass(2 * WINDOW);
     assert!(page(&primary, start).await.requests.is_empty());
 

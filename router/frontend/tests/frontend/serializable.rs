@@ -24,7 +24,7 @@ async fn a_read_without_a_quorum_is_no_older_than_an_earlier_quorum_read() {
     let mut chosen = Vec::new();
     for _ in 0..10 {
         let deadline = Instant::now() + Duration::from_secs(10);
-        chosen.push(router.near_revision(&spans, deadline).await.unwrap());
+        chosen.push(router.common_revision(&spans, deadline).await.unwrap());
     }
     chosen.dedup();
     assert_eq!(chosen, [(Revision(5), false), (Revision(5), true)]);
@@ -75,7 +75,7 @@ async fn a_slow_read_waits_only_for_a_group_with_a_leader() {
         let open = Mutex::default();
         let router = router(Arc::new(CallbackGroups { respond, open }), || ());
         let deadline = Instant::now() + Duration::from_secs(10);
-        let read = router.get_near("key".into(), false, (Revision(5), false), deadline);
+        let read = router.get_local("key".into(), false, (Revision(5), false), deadline);
         assert_eq!(read.await.is_ok(), has_leader);
     }
 }
@@ -113,6 +113,6 @@ async fn a_group_that_has_lagged_since_startup_is_read_at_its_own_revision() {
         start: "key".into(),
         ..Span::default()
     }];
-    let chosen = router.near_revision(&spans, Instant::now() + Duration::from_secs(10));
+    let chosen = router.common_revision(&spans, Instant::now() + Duration::from_secs(10));
     assert_eq!(chosen.await.unwrap(), (Revision(3), true));
 }

@@ -108,7 +108,7 @@ pub(super) async fn record_at(
     let (key, head) = (key.clone(), at.keys_only);
     let read = match at.revision.filter(|_| at.prefers_local) {
         Some(revision) => {
-            let read = accessor.get_near(key, head, (revision, false), deadline);
+            let read = accessor.get_local(key, head, (revision, false), deadline);
             read.await?
         }
         None => {

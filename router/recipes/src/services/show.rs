@@ -119,10 +119,10 @@ async fn find_near(
     let (_pin, at) = (accessor.pin(revision), (revision, true));
     let reads = keys.reads().build();
     accessor.allow(AuthAction::Txn(&reads), deadline).await?;
-    let instance = accessor.get_near(keys.instance.clone(), false, at, deadline);
+    let instance = accessor.get_local(keys.instance.clone(), false, at, deadline);
     let (instance, system) = (instance.await?, accessor.as_system());
     let [health, why, options] = [&keys.health, &keys.why, &keys.options]
-        .map(|key| system.get_near(key.clone(), false, at, deadline));
+        .map(|key| system.get_local(key.clone(), false, at, deadline));
     let (health, why, options) = futures::future::try_join3(health, why, options).await?;
     Ok(InstanceRecords {
         instance: instance.record,

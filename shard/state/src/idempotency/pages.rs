@@ -33,15 +33,6 @@ pub fn list_requests(
     let mut next = (0, 0, 0);
     if cursor.term == term || is_indexed(cursor.time_ms) {
         next = (cursor.time_ms, cursor.session, cursor.sequence);
-    } else if (1..view.idempotency.count).contains(&(cursor.newest as usize)) {
-        let mut scan = snapshot.scan(Space::State, &all.start, &all.end, Direction::Reverse)?;
-        let mut count = 0;
-        while count < cursor.newest as usize
-            && let Some((key, value)) = scan.next()?
-        {
-            next = position(&key)?;
-            count += RequestChunk::decode(storage, &key, value)?.records.len();
-        }
     }
     let start = keys::idempotent(storage, next.0, next.1, next.2);
     let mut scan = snapshot.scan(Space::State, &start, &all.end, Direction::Forward)?;

@@ -178,7 +178,7 @@ pub(crate) async fn write(scene: &Scene, router: &Router, key: &str, removes: bo
 async fn list(scene: &Scene, router: &Router, seen: Option<&mut u64>) {
     let by = format!("lister-{}", scene.recorder.process());
     let prefers_local = seen.is_some();
-    let begin = json!({"prefix": PREFIX, "prefers_local": near});
+    let begin = json!({"prefix": PREFIX, "near": prefers_local});
     scene
         .recorder
         .record_event(Type::Invoke, &by, "list", begin.clone());
@@ -193,7 +193,7 @@ async fn list(scene: &Scene, router: &Router, seen: Option<&mut u64>) {
         );
         *seen = revision;
     }
-    let value = json!({"prefix": PREFIX, "prefers_local": near, "items": items});
+    let value = json!({"prefix": PREFIX, "near": prefers_local, "items": items});
     scene.recorder.write(Line {
         rev: Some(revision),
         ..line(Type::Ok, Process::Other(by), "list", value)
@@ -239,10 +239,10 @@ async fn listed(
 ) -> Result<(Vec<Value>, u64), Error> {
     let deadline = deadline();
     let span = below(&PREFIX.into());
-    let (revision, prefers_local) = match near {
+    let (revision, prefers_local) = match prefers_local {
         true => {
             router
-                .near_revision(std::slice::from_ref(&span), deadline)
+                .common_revision(std::slice::from_ref(&span), deadline)
                 .await?
         }
         false => (router.granted(deadline).await?, false),

@@ -66,11 +66,10 @@ fn copied_requests_are_stable() {
             time_ms: 3,
             session: 4,
             sequence: 5,
-            newest: 6,
         }),
         more: true,
     };
-    check(page, "0a001213080110021803210400000000000000280530061801");
+    check(page, "0a00121108011002180321040000000000000028051801");
 }
 
 #[test]

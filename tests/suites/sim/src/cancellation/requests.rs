@@ -57,7 +57,7 @@ async fn read_key(client: TrialClient) -> TrialResult {
         accessor
             .get_at(key.clone(), false, Some(at), at, deadline())
             .await?;
-        accessor.near_revision(&[], deadline()).await?;
+        accessor.common_revision(&[], deadline()).await?;
         accessor
             .history(key.clone(), at.0 + 1, 10, deadline())
             .await

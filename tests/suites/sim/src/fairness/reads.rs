@@ -56,8 +56,8 @@ async fn replica_reads(client: Prober) -> Option<()> {
 async fn serializable_reads(client: Prober) -> Option<()> {
     let spans = [below(&ROOT.into())];
     probe!(client.lowest_revision(&spans));
-    let (revision, is_near) = probe!(client.near_revision(&spans))?;
-    probe!(client.get_near(client.key(1, HOT), false, (revision, false)));
+    let (revision, is_near) = probe!(client.common_revision(&spans))?;
+    probe!(client.get_local(client.key(1, HOT), false, (revision, false)));
     let mut all = listing(ROOT.into());
     (all.revision, all.prefers_local) = (Some(revision), is_near);
     probe!(client.list(&all, Revision(0)), "serializable").map(drop)
