@@ -55,7 +55,10 @@ fn names_old_level(line: &str) -> bool {
 fn product_code() -> impl Iterator<Item = (String, String)> {
     let sources = sources::rust().into_iter();
     sources
-        .filter(|source| !source.path.contains("tests"))
+        // The levels of the engine are those of RocksDB.
+        .filter(|source| {
+            !source.path.contains("tests") && !source.path.starts_with("shard/engine/")
+        })
         .map(|mut source| {
             let tests = source.text.find("#[cfg(test)]\nmod tests {");
             source.text.truncate(tests.unwrap_or(source.text.len()));

@@ -6,7 +6,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 pub use caucus_text::decode;
-use caucus_text::{DecodeFault, mark_length};
+use caucus_text::{TextFault, mark_length};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 
 use crate::fatal::Fatal;
@@ -83,7 +83,7 @@ pub struct TextLine<'a> {
     /// The length of the line in the file, in bytes.
     pub length: usize,
     /// The decoded text, or the decoding error.
-    pub text: Result<Cow<'a, str>, DecodeFault>,
+    pub text: Result<Cow<'a, str>, TextFault>,
 }
 
 impl<R: AsyncBufRead + Unpin> LineReader<R> {

@@ -7,16 +7,16 @@ use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 /// The reason that bytes are not text. The message quotes none of the bytes, which may be secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {cause}")]
-pub struct DecodeError {
+pub struct TextError {
     /// The first invalid line, starting at 1.
     pub line: usize,
     /// The cause, whose message includes the remedy.
-    pub cause: DecodeFault,
+    pub cause: TextFault,
 }
 
-/// The cause of a [`DecodeError`].
+/// The cause of a [`TextError`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DecodeFault {
+pub enum TextFault {
     /// The bytes are invalid in the named encoding.
     #[error("not {0}; convert the file to UTF-8")]
     Malformed(&'static str),
@@ -39,20 +39,20 @@ pub enum DecodeFault {
 /// # Errors
 ///
 /// Fails if the bytes are not text in that encoding.
-pub fn decode<'a>(bytes: &'a [u8], charset: Option<&str>) -> Result<Cow<'a, str>, DecodeError> {
-    let encoding = encoding(bytes, charset).map_err(|cause| DecodeError { line: 1, cause })?;
+pub fn decode<'a>(bytes: &'a [u8], charset: Option<&str>) -> Result<Cow<'a, str>, TextError> {
+    let encoding = encoding(bytes, charset).map_err(|cause| TextError { line: 1, cause })?;
     let bytes = &bytes[mark_length(bytes)..];
     let Some(text) = encoding.decode_without_bom_handling_and_without_replacement(bytes) else {
-        return Err(DecodeError {
+        return Err(TextError {
             line: last_line(&valid_start(encoding, bytes)),
-            cause: DecodeFault::Malformed(encoding.name()),
+            cause: TextFault::Malformed(encoding.name()),
         });
     };
     match text.find('\0') {
         None => Ok(text),
-        Some(at) => Err(DecodeError {
+        Some(at) => Err(TextError {
             line: last_line(&text[..at]),
-            cause: DecodeFault::Nul,
+            cause: TextFault::Nul,
         }),
     }
 }
@@ -77,17 +77,17 @@ pub fn mark_length(bytes: &[u8]) -> usize {
     Encoding::for_bom(bytes).map_or(0, |(_, length)| length)
 }
 
-fn encoding(bytes: &[u8], charset: Option<&str>) -> Result<&'static Encoding, DecodeFault> {
+fn encoding(bytes: &[u8], charset: Option<&str>) -> Result<&'static Encoding, TextFault> {
     let marked = Encoding::for_bom(bytes).map(|(marked, _)| marked);
     let Some(charset) = charset else {
         return Ok(marked.unwrap_or(UTF_8));
     };
     let declared = Encoding::for_label_no_replacement(charset.as_bytes());
-    let declared = declared.ok_or(DecodeFault::UnknownCharset)?;
+    let declared = declared.ok_or(TextFault::UnknownCharset)?;
     match marked {
         // The name `utf-16` selects little-endian, but leaves the byte order to the mark.
         Some(marked) if marked == UTF_16BE && declared == UTF_16LE => Ok(marked),
-        Some(marked) if marked != declared => Err(DecodeFault::ConflictingMark(marked.name())),
+        Some(marked) if marked != declared => Err(TextFault::ConflictingMark(marked.name())),
         Some(_) | None => Ok(declared),
     }
 }

@@ -86,11 +86,8 @@ pub(super) fn check(rig: &StateHarness, history: &GeneratedHistory) -> Result<()
     let leases: BTreeMap<_, _> = rig.published.leases().all().into_iter().collect();
     same!(leases, model.leases, "leases");
     same!(rig.opened(), model.open, "open leases");
-    same!(
-        rig.published.view().idempotency.count,
-        model.ids.names(),
-        "names"
-    );
+    let records = rig.published.view().idempotency.count;
+    same!(records, model.ids.names(), "idempotency records");
     for id in LEASES {
         let view = rig.view();
         let found = leases::attached(&**view.engine(), view.storage(), id, b"", usize::MAX);
