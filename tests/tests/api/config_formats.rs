@@ -56,7 +56,7 @@ fn files_keep_their_bytes(client: &mut Client) {
         ("text/json", "\u{feff} { \"a\": 1.10 }\r\n".as_bytes()),
         ("application/yaml", b"\xff\xfea\0:\0\n\0"),
         ("application/toml", b"a = 1\r\n"),
-        ("text/x-java-properties", b"a=\xe9\n"),
+        ("text/x-java-properties; charset=iso-8859-1", b"a=\xe9\n"),
         ("text/x-dotenv", b"A=1"),
     ] {
         let published = put_file(client, "bytes/a", content_type, bytes);
@@ -77,6 +77,7 @@ fn malformed_files_cause_warnings(client: &mut Client) {
         ("c.json", "text/json", b"{\n\"secret\"}", "json"),
         ("d.toml", "text/plain", b"a = 1\nb = secret", "toml"),
         ("e.properties", "text/plain", b"\na=\\usecret", "properties"),
+        ("f", "text/x-java-properties", b"\na=\xe9", "properties"),
         (".env.production", "text/plain", b"A=1\nsecret", "env"),
     ] {
         let path = format!("broken/{name}");
