@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use caucus_tests::process::{Finished, run_at};
+use caucus_tests::process::{self, Finished, run_at};
 use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
@@ -76,7 +76,10 @@ fn the_encoding_of_a_file_is_never_guessed() {
     let cluster = DevCluster::start(Options::nodes(1));
     let temporary = tempfile::tempdir().expect("a directory");
     let dir = temporary.path();
-    let city = || run_at(&cluster.endpoints(), "config exec shop -- printenv CITY");
+    let city = || {
+        let mut command = process::command("config exec shop -- printenv CITY");
+        process::finish(command.env("CAUCUS_ENDPOINTS", cluster.endpoints()))
+    };
     // A stray byte in a comment must not change the other properties.
     write(dir, "app.properties", b"# caf\xe9\ncity=Z\xc3\xbcrich\n");
     let error = "app.properties: invalid properties at line 1: not UTF-8";

@@ -156,7 +156,7 @@ fn histories_cover_all_verdicts() {
         "Malformed",
         "Locked",
         "Aborted",
-        "NameTaken",
+        "IdempotencyKeyReused",
         "KeyNotFound",
         "NotAnInteger",
         "Overflow",
