@@ -478,7 +478,7 @@ fn operations_take_the_documented_round_trips() {
         "put": {"2": 7, "3": 2},
         "get": {"1": 3, "2": 6},
         "global_get": {"1": 8, "2": 1},
-        "global_get_with_writers": {"1": 3, "2": 6},
+        "global_get_with_writers": {"1": 2, "2": 7},
         "cross_group_txn": {"3": 2, "4": 5, "5": 2},
     });
     assert_eq!(counts, expected);

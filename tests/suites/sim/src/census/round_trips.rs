@@ -37,6 +37,18 @@ enum CountedOperation {
     CrossGroupTxn,
 }
 
+impl CountedOperation {
+    /// Returns the count of one of two passes that no occasional event has affected.
+    fn usual_count(self, first: u64, second: u64) -> u64 {
+        // A node resolves its replicas once per second, which spares a read its ReadIndex if it follows the write.
+        if self == CountedOperation::GlobalGetWithWriters {
+            return first.max(second);
+        }
+        // A transaction occasionally fetches a block of attempt IDs.
+        first.min(second)
+    }
+}
+
 const OPERATIONS: [(&str, CountedOperation); 5] = [
     ("put", CountedOperation::Put),
     ("get", CountedOperation::Get),
@@ -62,10 +74,10 @@ pub(super) fn measure_all(options: &CensusOptions) -> Result<Value, String> {
         }
         let passes = [(); 2].map(|()| pass(&mut cluster, operation, &keys));
         let passes = passes.into_iter().collect::<Result<Vec<_>, _>>()?;
-        // A transaction occasionally fetches a block of attempt IDs, which at most one of two passes includes.
-        let least = passes[0].iter().zip(&passes[1]).map(|(a, b)| *a.min(b));
+        let usual = passes[0].iter().zip(&passes[1]);
+        let usual = usual.map(|(first, second)| operation.usual_count(*first, *second));
         let mut cases = BTreeMap::<u64, u64>::new();
-        least.for_each(|count| *cases.entry(count).or_default() += 1);
+        usual.for_each(|count| *cases.entry(count).or_default() += 1);
         counts.insert(name.to_owned(), json!(cases));
     }
     Ok(counts.into())
