@@ -15,7 +15,7 @@
 //!
 //! let mut catalog = Catalog::default();
 //! let outcome = catalog.apply(Command::RaiseCeiling(Revision(1000)));
-//! assert!(outcome.answer.is_ok() && outcome.changed.ceiling);
+//! assert!(outcome.response.is_ok() && outcome.changed.ceiling);
 //! ```
 //!
 //! `catalog`, `planner`, `scheduler`, `progress`, `liveness` and `grants` are pure, and the other modules drive them. Every replica serves the

@@ -98,7 +98,7 @@ impl Router {
     }
 
     /// Returns the revision of a serializable read, and whether the ranges can be read at it without a quorum, using
-    /// [`Listing::serializable`](crate::Listing::serializable). A quorum is necessary if this node has just started.
+    /// [`Listing::prefers_local`](crate::Listing::prefers_local). A quorum is necessary if this node has just started.
     pub async fn common_revision(
         &self,
         spans: &[Span],

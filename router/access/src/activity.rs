@@ -32,7 +32,7 @@ pub struct RequestTiming<'a> {
 }
 
 impl Accessor {
-    /// Connects all handles of this frontend to the node's activity. Only the first call has an effect.
+    /// Connects all handles of this accessor to the node's activity. Only the first call has an effect.
     pub fn set_activity(&self, activity: Arc<Activity>) {
         let shared = Arc::downgrade(&self.shared);
         let activity = self.shared.activity.get_or_init(|| activity);

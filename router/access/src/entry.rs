@@ -88,7 +88,7 @@ enum PresentedCredentials {
 }
 
 impl Accessor {
-    /// Authenticates a request and returns the frontend for its principal. Returns `None` if authentication and the
+    /// Authenticates a request and returns the accessor for its principal. Returns `None` if authentication and the
     /// audit log are both disabled.
     pub async fn admit(&self, headers: &HeaderMap, peer: &Peer) -> Option<Accessor> {
         let from = Some(peer.address);

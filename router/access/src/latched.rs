@@ -1,7 +1,7 @@
 //! The attempts of a compare-and-swap, in arrival order across routers (router/protocols/latches.md).
 //!
 //! ```text
-//!  let mut update = frontend.update_of(&key, deadline);
+//!  let mut update = accessor.update_of(&key, deadline);
 //!  while update.next_attempt().await {
 //!      let state = read(update.reader()).await?;
 //!      if update.may_write().await && write_if_unchanged(frontend, state).await? { return … }

@@ -86,7 +86,7 @@ impl Accessor {
         done.map_err(|_| queue_full())
     }
 
-    /// Returns the frontend of a user whom Kerberos has authenticated, or `None` if no user has that name.
+    /// Returns the accessor of a user whom Kerberos has authenticated, or `None` if no user has that name.
     ///
     /// # Errors
     ///

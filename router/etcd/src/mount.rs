@@ -79,7 +79,7 @@ impl Mount {
         }
     }
 
-    /// Returns the services bound to a principal's frontend.
+    /// Returns the services bound to a principal's accessor.
     fn of(&self, accessor: &Accessor) -> Arc<EtcdServices> {
         Arc::new(EtcdServices {
             accessor: accessor.clone(),

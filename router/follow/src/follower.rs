@@ -33,7 +33,7 @@ pub(crate) fn deadline() -> Instant {
     Instant::now() + REQUEST_TIMEOUT
 }
 
-/// The place of a node's [`Follower`] among the extensions of its frontend.
+/// The place of a node's [`Follower`] among the extensions of its accessor.
 #[derive(Default)]
 pub struct FollowerSlot(pub OnceLock<Follower>);
 

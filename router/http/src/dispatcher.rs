@@ -472,7 +472,7 @@ impl Dispatcher {
         Ok(self.accessor(context).allow(auth_action, deadline).await?)
     }
 
-    /// Returns the frontend of the request's principal, which is anonymous if the client was not authenticated.
+    /// Returns the accessor of the request's principal, which is anonymous if the client was not authenticated.
     fn accessor<'a>(&'a self, context: HttpRequestContext<'a>) -> &'a Accessor {
         context.client_frontend.unwrap_or(&self.accessor)
     }

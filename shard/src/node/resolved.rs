@@ -5,7 +5,7 @@
 //! in any local group, the other local replicas resolve its revision with their leaders, and the node stores the result.
 //! An idle node sends and writes nothing.
 //!
-//! A node with a router already resolves all its replicas once per second (`near` in `caucus_router`). A round here
+//! A node with a router already resolves all its replicas once per second (`serializable` in `caucus_router`). A round here
 //! therefore covers only the changes that the previous round saw, and sends nothing if the router has been faster.
 //!
 //! A stored position is valid only for a replica that has applied its log entry. After a crash, a replica reapplies its

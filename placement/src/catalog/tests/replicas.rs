@@ -200,10 +200,8 @@ fn older_release_is_rejected_at_a_higher_level() {
     done(&mut catalog, Command::RaiseLevel(2));
     done(&mut catalog, Command::RaiseLevel(1));
     assert_eq!(catalog.pending().level, 2, "the level never decreases");
-    assert!(matches!(
-        refused(&mut catalog, Command::RaiseLevel(99)),
-        Refusal::Level { .. }
-    ));
+    let unknown = catalog.apply(Command::RaiseLevel(99)).response;
+    assert!(matches!(unknown, Err(Refusal::Level { .. })));
     let old = RegisterNode {
         level: 1,
         ..register(1, 1)

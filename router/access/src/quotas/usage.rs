@@ -138,11 +138,11 @@ impl QuotaMeters {
     }
 }
 
-/// Reads the usage under quotas for a scrape. It does not keep the frontend, and thus the audit log, open.
+/// Reads the usage under quotas for a scrape. It does not keep the accessor, and thus the audit log, open.
 pub struct QuotaObserver(Weak<AccessorShared>);
 
 impl QuotaObserver {
-    /// Observes the counts of a frontend and its clones.
+    /// Observes the counts of an accessor and its clones.
     pub fn new(accessor: &Accessor) -> QuotaObserver {
         QuotaObserver(Arc::downgrade(&accessor.shared))
     }

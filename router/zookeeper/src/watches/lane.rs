@@ -52,7 +52,7 @@ impl TreeWatch {
         }
     }
 
-    /// Returns a frontend that acts as the system.
+    /// Returns an accessor that acts as the system.
     pub(crate) fn accessor(&self) -> &Accessor {
         &self.accessor
     }

@@ -52,7 +52,10 @@ fn content() -> MapContent {
         groups: vec![learning, group(1, vec![replica(2, 1)])],
         placement: group(0, vec![replica(1, 1)]),
         owners: [1, 2, 2, 1].map(GroupId).to_vec(),
-        pending: Default::default(),
+        pending: caucus_ring::PendingChanges {
+            level: 1,
+            ..Default::default()
+        },
     }
 }
 
