@@ -8,8 +8,6 @@ pub(crate) struct Address {
     /// `SCHEME://HOST:PORT`, without credentials, so that errors can show it.
     pub(crate) base: String,
     pub(crate) user: Option<UrlCredentials>,
-    /// Whether the scheme `https` is only a preference, because the endpoint was given without a scheme.
-    pub(crate) is_tls_optional: bool,
     /// A defect that does not make the endpoint unusable.
     pub(crate) warning: Option<String>,
 }
@@ -28,14 +26,34 @@ impl std::fmt::Debug for UrlCredentials {
     }
 }
 
+/// Returns an endpoint with a scheme. TLS options require TLS: with them, the default scheme is `https`, and `http` is an error.
+///
+/// # Errors
+///
+/// The endpoint begins with `http://` despite TLS options. The message never contains the credentials of the URL.
+pub fn with_scheme(endpoint: &str, has_tls_options: bool) -> Result<String, String> {
+    match endpoint.split_once("://") {
+        None if has_tls_options => Ok(format!("https://{endpoint}")),
+        None => Ok(format!("http://{endpoint}")),
+        Some((scheme, rest)) if has_tls_options && scheme.eq_ignore_ascii_case("http") => {
+            let host = rest.rsplit_once('@').map_or(rest, |(_, host)| host);
+            Err(format!(
+                "the TLS options require https, not `http://{host}`; omit them for a server without TLS"
+            ))
+        }
+        Some((scheme, rest)) => Ok(format!("{}://{rest}", scheme.to_ascii_lowercase())),
+    }
+}
+
 impl Address {
     /// Parses `[SCHEME://][USER[:PASSWORD]@]HOST:PORT`. An error never contains the credentials.
-    pub(crate) fn parse(given: &str, prefers_tls: bool) -> Result<Address, String> {
-        let (scheme, rest) = given.split_once("://").unwrap_or(("http", given));
+    pub(crate) fn parse(given: &str, has_tls_options: bool) -> Result<Address, String> {
+        let url = with_scheme(given, has_tls_options)?;
+        let (scheme, rest) = url.split_once("://").expect("the URL has a scheme");
         let (user, host) = rest.rsplit_once('@').unwrap_or(("", rest));
         // A query or a fragment would replace the path of each request.
         let host = host.split_once(['?', '#']).map_or(host, |(host, _)| host);
-        let mut base = format!("{scheme}://{}", host.trim_end_matches('/'));
+        let base = format!("{scheme}://{}", host.trim_end_matches('/'));
         let is_valid = |uri: &Uri| {
             let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
             is_http && uri.host().is_some() && uri.path() == "/"
@@ -55,10 +73,6 @@ impl Address {
         // The text of an invalid port may be a password whose `@HOST` is missing.
         let warning = (has_port && uri.port_u16().is_none())
             .then(|| format!("the endpoint {host} has an invalid port; using port {port}"));
-        let is_tls_optional = prefers_tls && !given.contains("://");
-        if is_tls_optional {
-            base = format!("https://{host}:{port}");
-        }
         let malformed = || {
             format!("the user name and password in the URL of {base} must be percent-encoded UTF-8")
         };
@@ -69,7 +83,6 @@ impl Address {
         Ok(Address {
             base,
             user,
-            is_tls_optional,
             warning,
         })
     }
@@ -99,6 +112,21 @@ mod tests {
     fn a_query_or_a_fragment_is_dropped() {
         for given in ["a:7400?b", "a:7400/?b=/c#d", "ann:p@a:7400/#keys"] {
             assert_eq!(Address::parse(given, false).unwrap().base, "http://a:7400");
+        }
+    }
+
+    #[test]
+    fn tls_options_require_tls() {
+        let base = |given| Address::parse(given, true).map(|address| address.base);
+        for given in ["a:7400", "https://a:7400", "ann:secret@a:7400"] {
+            assert_eq!(base(given).unwrap(), "https://a:7400");
+        }
+        for given in ["http://a:7400", "HTTP://a:7400", "http://ann:secret@a:7400"] {
+            let error = base(given).unwrap_err();
+            assert!(
+                error.contains("require https, not `http://a:7400`"),
+                "{error}"
+            );
         }
     }
 

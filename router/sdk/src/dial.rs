@@ -4,9 +4,13 @@ use std::io;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use caucus_tls::connect_any;
 use futures::future::BoxFuture;
+use http_body_util::Full;
 use hyper::Uri;
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioIo;
 use rustix::net::sockopt;
 use tokio::net::{TcpStream, lookup_host};
@@ -17,6 +21,8 @@ use tokio::net::{TcpStream, lookup_host};
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_PROBES: u32 = 3;
+
+pub(crate) type HttpClient = Client<HttpsConnector<Dialer>, Full<Bytes>>;
 
 /// The TCP layer of the HTTP client.
 #[derive(Debug, Clone, Copy)]
@@ -37,12 +43,12 @@ impl tower::Service<Uri> for Dialer {
 }
 
 /// Returns the host of a URL, without the brackets of an IPv6 address.
-pub(crate) fn host_of(url: &Uri) -> &str {
+fn host_of(url: &Uri) -> &str {
     url.host().unwrap_or_default().trim_matches(['[', ']'])
 }
 
 /// Connects to the host of a URL.
-pub(crate) async fn dial(url: &Uri) -> io::Result<TcpStream> {
+async fn dial(url: &Uri) -> io::Result<TcpStream> {
     let is_tls = url.scheme_str() == Some("https");
     let port = url.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
     let stream = connect_any(lookup_host((host_of(url), port)).await?).await?;

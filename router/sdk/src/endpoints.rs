@@ -14,13 +14,14 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use caucus_tls::{ClientFiles, root_cause};
+use caucus_tls::{ClientFiles, config_without_roots, root_cause};
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use hyper::http::uri::InvalidUri;
 use hyper::{Method, Request, Response};
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
@@ -36,7 +37,7 @@ pub use self::request::{ApiRequest, BadHeader};
 pub use self::retry::BatchRetries;
 pub(crate) use self::retry::{EndpointFailure, ROUND_BACKOFF, RetryState};
 use crate::address::{Address, UrlCredentials};
-use crate::connector::{HttpClient, SchemeConnector, TlsConfigSource};
+use crate::dial::{Dialer, HttpClient};
 use crate::hints::{HintPolicy, Hints};
 use crate::liveness::EndpointLiveness;
 
@@ -85,7 +86,8 @@ pub struct Endpoints {
     client: HttpClient,
     /// Opens a new connection for each request.
     unpooled: HttpClient,
-    connector: SchemeConnector,
+    /// The warnings about the addresses, until a function receives them.
+    address_warnings: Vec<String>,
     bases: Vec<String>,
     liveness: Arc<EndpointLiveness>,
     hints: Arc<Mutex<Hints>>,
@@ -111,8 +113,7 @@ impl Endpoints {
     }
 
     /// Like `new`, with the CA and client certificate files for TLS. New connections use renewed files. If any file is
-    /// given, an endpoint without a scheme tries TLS first. Such an endpoint falls back to plaintext, with a
-    /// [warning](Self::on_warning), only if it responds to the handshake with HTTP and has never completed one.
+    /// given, an endpoint without a scheme uses TLS, and one with `http://` is an error.
     pub fn with_tls(
         bases: &[String],
         timeout: Duration,
@@ -121,13 +122,13 @@ impl Endpoints {
         Endpoints::with_tls_loader(bases, timeout, files, &|| files.reloading_config())
     }
 
-    /// Like `new`, with a function that builds the TLS configuration. It is called only for `https://` endpoints.
+    /// Like `with_tls`, with a function that builds the TLS configuration. All endpoints use TLS.
     pub fn with_tls_config(
         bases: &[String],
         timeout: Duration,
         tls_config: &dyn Fn() -> Result<ClientConfig, caucus_tls::Error>,
     ) -> Result<Endpoints, BadEndpoint> {
-        Endpoints::build(bases, timeout, tls_config, false)
+        Endpoints::build(bases, timeout, tls_config, true)
     }
 
     /// Like `with_tls`, with a function that loads `files`, for a caller that caches the configuration.
@@ -143,11 +144,11 @@ impl Endpoints {
     fn build(
         bases: &[String],
         timeout: Duration,
-        tls_config: TlsConfigSource<'_>,
-        prefers_tls: bool,
+        tls_config: &dyn Fn() -> Result<ClientConfig, caucus_tls::Error>,
+        has_tls_options: bool,
     ) -> Result<Endpoints, BadEndpoint> {
         let bases = bases.iter().map(|base| base.trim());
-        let parse = |base| Address::parse(base, prefers_tls);
+        let parse = |base| Address::parse(base, has_tls_options);
         let addresses = bases.filter(|base| !base.is_empty()).map(parse);
         let addresses = addresses.collect::<Result<Vec<_>, _>>();
         let addresses = addresses.map_err(BadEndpoint::address)?;
@@ -162,18 +163,29 @@ impl Endpoints {
                 "the URLs contain different credentials",
             ));
         }
-        let connector =
-            SchemeConnector::new(&addresses, tls_config).map_err(|error| BadEndpoint {
-                message: error.to_string(),
-                is_tls: true,
-            })?;
+        // Loading the system's trusted CAs is slow, so skip it without `https:` endpoints.
+        let uses_tls = |address: &Address| address.base.starts_with("https:");
+        let tls = if addresses.iter().any(uses_tls) {
+            tls_config()
+        } else {
+            config_without_roots()
+        };
+        let tls = tls.map_err(|error| BadEndpoint {
+            message: error.to_string(),
+            is_tls: true,
+        })?;
+        let connector = HttpsConnector::from((Dialer, tls));
+        let warnings = addresses
+            .iter()
+            .filter_map(|address| address.warning.clone());
+        let address_warnings = warnings.inspect(|text| tracing::warn!("{text}")).collect();
         let bases: Vec<String> = addresses.into_iter().map(|address| address.base).collect();
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .build(connector.clone());
         let unpooled = Client::builder(TokioExecutor::new())
             .pool_max_idle_per_host(0)
-            .build(connector.clone());
+            .build(connector);
         let header = |user: &UrlCredentials| {
             authorization(&user.name, user.password.as_deref().unwrap_or(""))
         };
@@ -182,7 +194,7 @@ impl Endpoints {
             hints: Arc::new(Mutex::new(Hints::new(&bases, HintPolicy::default()))),
             client,
             unpooled,
-            connector,
+            address_warnings,
             bases,
             current: AtomicUsize::new(0),
             timeout,
@@ -227,11 +239,11 @@ impl Endpoints {
         self.waits_for_cluster && !self.liveness.has_responded()
     }
 
-    /// Sets the function that receives each `Caucus-Warning` header of a response, and the warnings about an invalid port
-    /// or a fallback to plaintext. The latter are also `tracing` events.
+    /// Sets the function that receives each `Caucus-Warning` header of a response, and the warnings about an invalid port.
+    /// The latter are also `tracing` events.
     #[must_use]
-    pub fn on_warning(self, warn: fn(&str)) -> Endpoints {
-        self.connector.on_warning(warn);
+    pub fn on_warning(mut self, warn: fn(&str)) -> Endpoints {
+        self.address_warnings.drain(..).for_each(|text| warn(&text));
         Endpoints { warn, ..self }
     }
 
@@ -289,19 +301,6 @@ impl Endpoints {
     /// Returns an endpoint's base URL.
     pub fn base(&self, index: usize) -> &str {
         &self.bases[index]
-    }
-
-    /// Returns the base URLs for a client of another protocol, with `http://` for each endpoint that
-    /// [falls back to plaintext](Self::with_tls).
-    pub async fn negotiated_bases(&self) -> Vec<String> {
-        let negotiated = self.bases.iter().map(|base| async move {
-            let url = base.parse().unwrap_or_default();
-            match timeout(self.timeout, self.connector.falls_back(&url)).await {
-                Ok(true) => base.replacen("https:", "http:", 1),
-                Ok(false) | Err(_) => base.clone(),
-            }
-        });
-        futures::future::join_all(negotiated).await
     }
 
     fn no_response(&self, index: usize, reason: String, unsent: bool) -> Error {
@@ -447,7 +446,7 @@ impl Endpoints {
             }
             let (head, body) = response.into_parts();
             let body = self.whole(index, body).await?;
-            Err(EndpointFailure::of_response(&head, &body))
+            Err(self.refusal(&head, &body))
         })
     }
 

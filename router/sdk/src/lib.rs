@@ -28,8 +28,8 @@
 //! [`Endpoints::with_hints`] disables this, or allows nodes beyond the configured endpoints.
 //!
 //! Endpoints that begin with `https://` use TLS and must present a certificate that the system trusts.
-//! [`Client::with_tls`] sets other CAs and a client certificate. With such files, an endpoint without a scheme
-//! [tries TLS first](Endpoints::with_tls).
+//! [`Client::with_tls`] sets other CAs and a client certificate. Such files
+//! [require TLS](Endpoints::with_tls) at every endpoint.
 //!
 //! A client that has never reached a node fails as soon as every endpoint has refused the connection.
 //! [`Endpoints::wait_for_cluster`] lets a program start while its cluster is down.
@@ -43,7 +43,6 @@ mod address;
 mod client;
 mod clock;
 pub mod config;
-mod connector;
 mod consumer;
 mod dial;
 mod election;
@@ -62,6 +61,7 @@ mod tests;
 mod topic;
 mod watch;
 
+pub use address::with_scheme;
 pub use caucus_tls::{ClientFiles, Identity, PemSection};
 pub use client::Client;
 pub use consumer::{DeliveredMessage, SharedConsumer};

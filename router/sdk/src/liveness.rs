@@ -19,7 +19,7 @@ use hyper::StatusCode;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::connector::HttpClient;
+use crate::dial::HttpClient;
 
 /// The time for which a response proves that its endpoint is alive.
 pub(crate) const FRESH: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use caucus_http_types::problem::{Alive, MessageHead, StreamEnd};
 use hyper::header::HeaderName;
 use tokio::time::Instant;
 
-use crate::endpoints::{ApiRequest, EndpointFailure, Endpoints, Error, RetryState};
+use crate::endpoints::{ApiRequest, EndpointFailure, Endpoints, Error, Problem, RetryState};
 use crate::lines::{Lines, SILENCE_MAX};
 
 /// The maximum size of the fragments of one revision. JSON escapes can make a deletion of 64 MiB six times as large.
@@ -134,7 +134,10 @@ impl ResumingStream {
                 }
                 "end" => {
                     let end: StreamEnd = serde_json::from_slice(&line).unwrap_or_default();
-                    return Err(Error::Refused(end.problem.into()).into());
+                    let mut problem = Problem::from(end.problem);
+                    // The next connection authenticates again. Its refusal is permanent.
+                    problem.retryable |= problem.code == "not_signed_in";
+                    return Err(Error::Refused(problem).into());
                 }
                 "changes" if head.more || !self.fragments.is_empty() => {
                     if let Some(whole) = join(&mut self.fragments, &line, head.more)? {

@@ -1,5 +1,7 @@
 //! The retry and failover rules, against scripted nodes.
 
+mod lapses;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 

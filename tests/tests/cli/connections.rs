@@ -83,107 +83,57 @@ fn endpoints_of(address: &str) -> Endpoints {
 }
 
 #[test]
-fn an_endpoint_without_a_scheme_prefers_tls() {
-    let (secure, plain) = (
-        SecureCluster::start(1),
-        DevCluster::start(Options::nodes(1)),
-    );
-    let put = format!("kv put /a 1 --cacert {}", secure.ca.display());
-    let signed_in = format!("{put} --user {}", SecureCluster::ROOT);
-    let encrypted = run_at(&secure.cluster.address(1), &signed_in[..]);
-    assert_eq!((encrypted.code, &encrypted.stderr[..]), (Some(0), ""));
-    let address = plain.address(1);
-    run_at(&address, &put[..]).assert_stderr(0, &["warning", "is not encrypted"]);
-    run_at(&address, "kv put /a 1 --cacert /dev/null/ca.crt").assert_stderr(0, &["ca.crt"]);
-    run_at(&format!("https://{address}"), &put[..]).fails(1, &[]);
-    // Neither an untrusted certificate nor another protocol permits the fallback.
-    let unverified = run_at(
-        &secure.cluster.address(1),
-        "kv put /a 1 --cacert /dev/null/ca.crt",
-    );
-    unverified.assert_stderr(1, &["certificate"]);
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let other = listener.local_addr().unwrap().to_string();
-    std::thread::spawn(move || {
-        for mut stream in listener.incoming().map_while(Result::ok) {
-            _ = stream
-                .write_all(b"220 ready\r\n")
-                .and_then(|()| stream.read_to_end(&mut Vec::new()));
-        }
-    });
-    let refused = run_at(&other, &put[..]);
-    assert!(
-        refused.code == Some(1) && !refused.stderr.contains("warning"),
-        "{refused:?}"
-    );
+fn tls_options_imply_https() {
+    let secure = SecureCluster::start(1);
+    let (address, ca) = (secure.cluster.address(1), secure.ca.display());
+    let options = format!("--cacert {ca} --user {}", SecureCluster::ROOT);
+    for args in [
+        "kv put /a 1".to_owned(),
+        format!("bench put {BENCH}"),
+        format!(
+            "import etcd --from {address} --from-cacert {ca} --from-user root:secret --prefix /none"
+        ),
+    ] {
+        run_at(&address, &format!("{args} {options}")).succeeds();
+    }
+    // The scenarios send no credentials, but only a TLS connection receives the refusal.
+    let scenario = format!("bench waiters --target etcd-grpc {BENCH} --cacert {ca}");
+    run_at(&address, &scenario).assert_stderr(1, &["user name is empty"]);
 }
 
-/// Starts a proxy that closes TLS connections and forwards all others, and returns its address.
-fn closing_tls_connections(node: String) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = listener.local_addr().expect("an address").to_string();
-    std::thread::spawn(move || -> io::Result<()> {
-        loop {
-            let (client, mut first) = (listener.accept()?.0, [0]);
-            if client.peek(&mut first).is_ok() && first != [0x16] {
-                let server = TcpStream::connect(&node)?;
-                let (from, to) = (client.try_clone()?, server.try_clone()?);
-                forward(from, to, Arc::default(), <[u8]>::to_vec);
-                forward(server, client, Arc::default(), <[u8]>::to_vec);
+#[test]
+fn tls_options_never_permit_plaintext() {
+    let dir = tempfile::tempdir().unwrap();
+    finish(command("cert --dir").arg(dir.path())).succeeds();
+    let ca = dir.path().join("ca.crt").display().to_string();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let (received, first_bytes) = channel();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            let mut request = [0; 8192];
+            if stream.read(&mut request).is_ok_and(|length| length > 0) {
+                _ = received.send(request[0]);
+                _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}");
             }
         }
     });
-    address
-}
-
-#[test]
-fn a_benchmark_prefers_tls() {
-    let (secure, plain) = (
-        SecureCluster::start(1),
-        DevCluster::start(Options::nodes(1)),
-    );
-    let options = format!("{BENCH} --cacert {}", secure.ca.display());
-    let address = secure.cluster.address(1);
-    let put = format!("bench put {options}");
-    let encrypted = run_at(&address, &format!("{put} --user {}", SecureCluster::ROOT));
-    assert_eq!(encrypted.code, Some(0), "{encrypted:?}");
-    assert!(!encrypted.stderr.contains("not encrypted"), "{encrypted:?}");
-    // The scenarios send no credentials, but only a TLS connection receives the refusal.
-    let scenario = format!("bench waiters --target etcd-grpc {options}");
-    run_at(&address, &scenario).assert_stderr(1, &["user name is empty"]);
-    let unverified = format!("bench put {BENCH} --cacert /dev/null/ca.crt");
-    let unverified = run_at(&address, &unverified);
-    assert_eq!(unverified.code, Some(1), "{unverified:?}");
+    let options = format!("--cacert {ca} --user ann:secret");
+    let bench = format!("bench put {BENCH} {options}");
+    for args in [&format!("kv get /a {options}"), &bench] {
+        run_at(&format!("http://{address}"), args).fails(2, &["require https"]);
+        run_at(&address.to_string(), args).assert_stderr(1, &[]);
+    }
+    let import = format!("import etcd --from http://{address} --from-cacert {ca}");
+    run_at(&address.to_string(), &import).fails(2, &["require https"]);
+    let zookeeper = format!("bench put --target zookeeper --cacert {ca}");
+    run_at(&address.to_string(), &zookeeper).fails(2, &["does not support TLS"]);
+    // A TLS handshake begins with this byte.
+    let first_bytes = Vec::from_iter(first_bytes.try_iter());
     assert!(
-        !unverified.stderr.contains("not encrypted"),
-        "{unverified:?}"
+        first_bytes.len() >= 2 && first_bytes.iter().all(|byte| *byte == 0x16),
+        "{first_bytes:?}"
     );
-    for address in [plain.address(1), closing_tls_connections(plain.address(1))] {
-        run_at(&address, &put).assert_stderr(0, &["is not encrypted"]);
-    }
-}
-
-#[test]
-fn unused_tls_options_stop_no_benchmark_and_no_import() {
-    let (source, target) = (
-        DevCluster::start(Options::nodes(1)),
-        DevCluster::start(Options::nodes(1)),
-    );
-    // Like a plaintext etcd, this proxy sends no HTTP response to a TLS handshake.
-    let proxy = closing_tls_connections(source.address(1));
-    let options = "--cacert /dev/null/ca.crt";
-    for kind in ["etcd-json", "rust-client"] {
-        let run = run_at(
-            &proxy,
-            &format!("bench put {BENCH} {options} --target {kind}"),
-        );
-        run.assert_stderr(0, &["is not encrypted"]);
-    }
-    // This port accepts connections and never responds.
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoints = format!("{},{}", target.address(1), silent.local_addr().unwrap());
-    let import = format!("import etcd --timeout 2s --from {}", source.address(1));
-    run_at(&endpoints, &format!("{import} {options}")).assert_stderr(0, &["is not encrypted"]);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use caucus_cli::endpoints::{SignIn, TlsArgs, listed};
-use caucus_tls::Connector;
+use caucus_tls::{ClientFiles, Connector};
 use clap::ValueEnum;
 use http::HeaderValue;
 use serde::Serialize;
@@ -241,6 +241,22 @@ impl Args {
         Some(caucus_sdk::authorization(user, password))
     }
 
+    /// TLS options require TLS at every endpoint.
+    fn require_tls(&mut self) -> Result<(), Error> {
+        if self.tls.files() == ClientFiles::default() {
+            return Ok(());
+        }
+        if self.target == BenchTarget::Zookeeper {
+            let why = "--target zookeeper does not support TLS; omit the TLS options";
+            return Err(Error::Options(why.to_owned()));
+        }
+        for endpoint in &mut self.endpoints {
+            let url = caucus_sdk::with_scheme(endpoint, true);
+            *endpoint = url.map_err(|why| Error::Options(format!("--endpoints: {why}")))?;
+        }
+        Ok(())
+    }
+
     /// Fills in the defaults that depend on other options, and rejects invalid combinations.
     pub(super) fn validate(mut self) -> Result<Self, Error> {
         let refuse = |message: &str| Err(Error::Options(message.to_owned()));
@@ -256,6 +272,7 @@ impl Args {
                 "--endpoints: the benchmark takes credentials from --user, not from a URL",
             );
         }
+        self.require_tls()?;
         self.validate_kubernetes()?;
         self.validate_pods()?;
         self.validate_client_options()?;

@@ -34,7 +34,6 @@ mod process;
 mod report;
 mod rust_client;
 mod scenario;
-mod schemes;
 mod tally;
 mod target;
 mod workload;
@@ -57,9 +56,7 @@ pub fn run(args: Args, is_development_build: bool) -> Result<(), Fatal> {
 }
 
 async fn measure(args: Args, is_development_build: bool) -> Result<(), Error> {
-    let mut args = args.validate()?;
-    schemes::negotiate(&mut args).await?;
-    let args = Arc::new(args);
+    let args = Arc::new(args.validate()?);
     let print = |text: String| {
         if is_development_build {
             caucus_cli::notice!(

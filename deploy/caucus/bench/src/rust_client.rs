@@ -23,8 +23,7 @@ impl BenchConnection for RustClientConnection {
         let mut bases = args.endpoints.clone();
         let own = bases.iter().position(|known| known == endpoint);
         bases.rotate_left(own.expect("the driver opens only configured endpoints"));
-        let tls_config = || args.tls.files().reloading_config();
-        let mut endpoints = Endpoints::with_tls_config(&bases, REQUEST_TIMEOUT, &tls_config)
+        let mut endpoints = Endpoints::with_tls(&bases, REQUEST_TIMEOUT, &args.tls.files())
             .map_err(|error| RequestFailure::Broken(error.to_string()))?;
         if let Ok(Some((user, password))) = args.sign_in.credentials() {
             endpoints = endpoints.signed_in(user, password);

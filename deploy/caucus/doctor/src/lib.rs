@@ -34,7 +34,7 @@ use caucus_server::server::ConfigArgs;
 use self::finding::{Severity, to_report, to_text, worst};
 use self::machine::LocalMachine;
 
-const ENDPOINT: &str = "http://127.0.0.1:7400";
+const ENDPOINT: &str = "127.0.0.1:7400";
 
 /// Options of `caucus doctor`.
 #[derive(Debug, clap::Args)]
@@ -44,7 +44,7 @@ pub struct Args {
     context: ContextSelection,
 
     /// Comma-separated node URLs, `http://HOST:PORT`; any node is sufficient. The default is the local node from the
-    /// configuration, the current context, or `http://127.0.0.1:7400`.
+    /// configuration, the current context, or `127.0.0.1:7400`.
     #[arg(
         long,
         env = caucus_cli::endpoints::variable("CAUCUS_ENDPOINTS"),
@@ -91,7 +91,7 @@ pub fn run(args: Args) -> Result<(), Fatal> {
 }
 
 async fn examine(args: Args) -> Result<(), Fatal> {
-    let settings = args.config.machine_settings()?;
+    let settings = args.config.machine_settings(None)?;
     let rate = settings.as_ref().and_then(|it| it.idempotency_rate.clone());
     let machine = settings.map(LocalMachine::of).transpose()?;
     let endpoints = match (&args.endpoints[..], &machine) {

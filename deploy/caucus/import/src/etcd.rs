@@ -130,7 +130,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let first = count(&source, &args.prefix, 0).await?;
     let header = first.header.ok_or_else(no_header)?;
     let new = State::new(header.cluster_id, args.prefix.as_bytes(), header.revision);
-    let target = EtcdStore::target(&args.cluster).await?;
+    let target = EtcdStore::target(&args.cluster)?;
     let state = match &args.resume {
         Some(path) => resume(&args, path, new, (&source, &target)).await?,
         None => new,

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use caucus_api::znode::COMPLETE_HEADER;
 use caucus_cli::endpoints::{Cluster, listed};
 use caucus_cli::fatal::Fatal;
 use caucus_etcd_wire::etcdserverpb::auth_client::AuthClient;
@@ -51,7 +52,7 @@ pub(super) struct EtcdStore {
 }
 
 impl EtcdStore {
-    /// Creates a client that connects lazily. `files` apply to `https://` addresses.
+    /// Creates a client that connects lazily. `files` require TLS.
     pub(super) fn new(urls: &[String], files: ClientFiles) -> Result<EtcdStore, Fatal> {
         let urls = listed(urls);
         if urls.is_empty() {
@@ -64,6 +65,12 @@ impl EtcdStore {
                 "--from: credentials in a URL are not supported; use --from-user, a client certificate or --snapshot",
             ));
         }
+        let has_tls_options = files != ClientFiles::default();
+        let urls = urls
+            .iter()
+            .map(|url| caucus_sdk::with_scheme(url, has_tls_options));
+        let urls = urls.collect::<Result<Vec<_>, _>>();
+        let urls = urls.map_err(|why| Fatal::setup(format!("--from: {why}")))?;
         // Load the TLS files only if needed, because the machine may have no trust store.
         let tls = match urls.iter().any(|url| url.starts_with("https://")) {
             true => {
@@ -73,11 +80,7 @@ impl EtcdStore {
             false => None,
         };
         let channel = |url: &String| {
-            let whole = match url.contains("://") {
-                true => url.clone(),
-                false => format!("http://{url}"),
-            };
-            let endpoint = Endpoint::from_shared(whole);
+            let endpoint = Endpoint::from_shared(url.clone());
             let endpoint = endpoint.map_err(|error| Fatal::setup(format!("{url}: {error}")))?;
             let tls = tls.clone().filter(|_| url.starts_with("https://"));
             let timer = DialTimer::default();
@@ -98,14 +101,10 @@ impl EtcdStore {
     }
 
     /// Creates a client for the target cluster, with the user's credentials.
-    pub(super) async fn target(cluster: &Cluster) -> Result<EtcdStore, Fatal> {
+    pub(super) fn target(cluster: &Cluster) -> Result<EtcdStore, Fatal> {
         let endpoints = cluster.connect()?;
-        let mut urls = endpoints.negotiated_bases().await;
-        // An endpoint that is down keeps `https://`, which must not make a plaintext cluster depend on the TLS files.
-        let uses = |scheme| urls.iter().any(|url| url.starts_with(scheme));
-        if uses("http://") && uses("https://") && cluster.tls.files().reloading_config().is_err() {
-            urls.retain(|url| url.starts_with("http://"));
-        }
+        let urls = (0..endpoints.len()).map(|index| endpoints.base(index).to_owned());
+        let urls = Vec::from_iter(urls);
         let header = cluster.credentials(&endpoints)?;
         let header = header.map(|(user, password)| caucus_sdk::authorization(&user, &password));
         Ok(EtcdStore {
@@ -116,6 +115,9 @@ impl EtcdStore {
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
+        // A Caucus cluster then refuses a range instead of omitting its protected znodes. etcd ignores the header.
+        let complete = AsciiMetadataValue::from_static("true");
+        request.metadata_mut().insert(COMPLETE_HEADER, complete);
         if let Some(header) = self.authorization().clone() {
             request.metadata_mut().insert("authorization", header);
         }
@@ -271,7 +273,13 @@ impl EtcdStore {
             Some(cause) => root_cause(cause),
             None => status.message().to_owned(),
         };
-        Fatal::failed(format!("{urls}: {:?}: {why}", status.code()))
+        let remedy = if status.code() == Code::PermissionDenied {
+            "; use the credentials of `root`, which a Caucus cluster also requires for znodes with ACLs \
+             (without authentication: a client certificate, or `caucus backup` instead)"
+        } else {
+            ""
+        };
+        Fatal::failed(format!("{urls}: {:?}: {why}{remedy}", status.code()))
     }
 }
 

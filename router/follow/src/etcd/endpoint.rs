@@ -91,11 +91,13 @@ impl EtcdEndpoint {
         let refused = |why: &str| Err(SourceError::Refused(why.to_owned()));
         let tls = if urls.is_empty() {
             return refused("no URL of etcd is specified; expected http://HOST:PORT");
+        } else if pem != ClientPem::default() && !urls.iter().all(is_secure) {
+            return refused(
+                "certificates are specified, so each URL of etcd must begin with https://",
+            );
         } else if urls.iter().any(is_secure) {
             let (grpc, http) = (client(b"h2")?, client(b"http/1.1")?);
             Some(Arc::new(TlsClients { grpc, http }))
-        } else if pem != ClientPem::default() {
-            return refused("certificates are specified, but no URL of etcd begins with https://");
         } else {
             None
         };
@@ -118,6 +120,8 @@ impl EtcdEndpoint {
         let mut request = Request::post(format!("{}{path}", self.url))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
+            // A Caucus cluster then fails instead of omitting its protected znodes. etcd ignores the header.
+            .header(caucus_api::znode::COMPLETE_HEADER, "true")
             // A member without a leader rejects such a call, and ends such a stream.
             .header("hasleader", "true");
         if let Some(token) = token {

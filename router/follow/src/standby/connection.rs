@@ -46,19 +46,15 @@ impl PrimaryConnection {
             certificate: &options.certificate,
             key: &options.key,
         };
-        let tls_config = || pem.config();
-        let endpoints =
-            Endpoints::with_tls_config(&options.endpoints, REQUEST_TIMEOUT, &tls_config);
+        let endpoints = if pem == ClientPem::default() {
+            Endpoints::new(&options.endpoints, REQUEST_TIMEOUT)
+        } else {
+            Endpoints::with_tls_config(&options.endpoints, REQUEST_TIMEOUT, &|| pem.config())
+        };
         let mut endpoints = endpoints.map_err(|error| SourceError::Refused(error.to_string()))?;
         // The URLs appear in the status, and in the errors that clients receive.
         if endpoints.url_credentials().is_some() {
             return refused("the source's URLs must not contain credentials: use `--from-user`");
-        }
-        let has_tls = pem != ClientPem::default();
-        if has_tls && (0..endpoints.len()).any(|at| !endpoints.base(at).starts_with("https:")) {
-            return refused(
-                "certificates are given, so the source's URLs must begin with https://",
-            );
         }
         if !options.user.is_empty() {
             endpoints = endpoints.signed_in(&options.user, &options.password);

@@ -146,6 +146,36 @@ def test_a_version_names_its_user(secure: Cluster, tls: ClientOptions) -> None:
         assert [(entry.user, entry.author) for entry in client.config.history("app/limit")] == [("ann", "someone else")]
 
 
+def test_streams_and_waits_authenticate_again(secure: Cluster, tls: ClientOptions) -> None:
+    secure.command("user", "set", "bob", "--roles", "ann", "--new-password", PASSWORD)
+    bob: ClientOptions = tls | {"user": "bob", "password": PASSWORD}
+
+    async def main() -> None:
+        async with (
+            AsyncClient(secure.endpoints, **tls) as root,
+            AsyncClient(secure.endpoints, **bob) as client,
+            client.watch("/app/again") as watch,
+        ):
+
+            async def wait_for_the_lock() -> None:
+                async with client.lock("app", wait=TIMEOUT):
+                    pass
+
+            async with root.lock("app"), root.watch("/@lock/app/") as queue:
+                waiter = asyncio.create_task(wait_for_the_lock())
+                await queue.next(TIMEOUT)
+                secure.command("user", "set", "bob", "--new-password", "new", "--keep-old-password", "1h")
+                await root.put("/app/again", 1)
+            assert [change.key for change in (await watch.next(TIMEOUT)).changes] == ["/app/again"]
+            await waiter
+            secure.command("user", "delete", "bob")
+            await root.put("/app/again", 2)
+            with pytest.raises(caucus.AuthenticationError):
+                await watch.next(TIMEOUT)
+
+    asyncio.run(main())
+
+
 def test_a_wrong_password_is_rejected(secure: Cluster, tls: ClientOptions) -> None:
     tls |= {"user": "ann", "password": "wrong"}
     with Client(secure.endpoints, **tls) as client, pytest.raises(caucus.AuthenticationError):

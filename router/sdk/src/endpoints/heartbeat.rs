@@ -113,7 +113,7 @@ impl Endpoints {
         self.observe_head(index, request, &head.headers);
         match head.status.is_success() {
             true => Ok(body),
-            false => Err(EndpointFailure::of_response(&head, &body)),
+            false => Err(self.refusal(&head, &body)),
         }
     }
 

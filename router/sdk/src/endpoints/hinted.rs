@@ -9,7 +9,7 @@ use hyper::{HeaderMap, Method};
 use tokio::time::{Instant, timeout};
 
 use super::{ANSWER_BYTES_MAX, ApiRequest, EndpointFailure, Endpoints};
-use crate::connector::HttpClient;
+use crate::dial::HttpClient;
 use crate::hints::{HintPolicy, Hints};
 use crate::liveness::{FRESH, PROBE_BYTES_MAX};
 
@@ -113,7 +113,7 @@ impl Endpoints {
         self.learn_hint(index, request, &head.headers);
         Some(match head.status.is_success() {
             true => Ok(body),
-            false => Err(EndpointFailure::of_response(&head, &body)),
+            false => Err(self.refusal(&head, &body)),
         })
     }
 }

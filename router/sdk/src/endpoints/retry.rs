@@ -8,7 +8,7 @@ use bytes::Bytes;
 use caucus_http_types::problem as reported;
 use caucus_sync::Backoff;
 use hyper::Method;
-use hyper::header::RETRY_AFTER;
+use hyper::header::{HeaderValue, RETRY_AFTER};
 use hyper::http::response::Parts;
 use tokio::time::{Instant, sleep};
 
@@ -19,6 +19,8 @@ use super::{ApiRequest, Endpoints, Error};
 pub(crate) const ROUND_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
 pub(super) const UNKNOWN_SUFFIX: &str = "; an earlier attempt may have been applied";
+/// The detail of `not_signed_in` for a request that was authenticated before its user changed. Wrong credentials have another.
+const LAPSED: &str = "the token is invalid or has expired";
 
 /// The point at which a request starts no further attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,24 +72,32 @@ enum RetryRule {
     EachNodeOnce,
 }
 
-impl EndpointFailure {
-    pub(super) fn permanent(error: Error) -> EndpointFailure {
-        EndpointFailure {
-            is_permanent: true,
-            ..EndpointFailure::from(error)
-        }
-    }
-
-    pub(super) fn of_response(head: &Parts, body: &[u8]) -> EndpointFailure {
-        let error = Error::Refused(problem(head.status, &head.headers, body));
+impl Endpoints {
+    /// Returns the failure that an error response stands for.
+    pub(super) fn refusal(&self, head: &Parts, body: &[u8]) -> EndpointFailure {
+        let mut problem = problem(head.status, &head.headers, body);
+        // A retry presents the password or the certificate again, but a token stays invalid.
+        let has_token = |header: &HeaderValue| !header.as_bytes().starts_with(b"Basic ");
+        problem.retryable |= problem.code == "not_signed_in"
+            && problem.detail.contains(LAPSED)
+            && !self.authorization.as_ref().is_some_and(has_token);
         let seconds = head.headers.get(RETRY_AFTER);
         let seconds = seconds.and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
         let is_not_applied = serde_json::from_slice::<reported::ProblemDetails>(body)
-            .is_ok_and(|it| it.is_not_applied());
+            .is_ok_and(|details| details.is_not_applied());
         EndpointFailure {
             retry_after: Duration::from_secs(u64::from(seconds.unwrap_or(0))),
             is_unknown: head.status.is_server_error() && !is_not_applied,
             is_not_applied,
+            ..EndpointFailure::from(Error::Refused(problem))
+        }
+    }
+}
+
+impl EndpointFailure {
+    pub(super) fn permanent(error: Error) -> EndpointFailure {
+        EndpointFailure {
+            is_permanent: true,
             ..EndpointFailure::from(error)
         }
     }

@@ -7,18 +7,9 @@ use caucus_tests::process::{ChildProcess, command, run_at};
 use caucus_tests::wait::wait_until;
 use caucus_tests::{DevCluster, Options};
 
-use super::{assert_shows, on_terminal, output};
+use super::{assert_shows, on_terminal};
 
 const LIMIT: Duration = Duration::from_secs(60);
-
-#[test]
-fn top_warns_about_a_fallback_to_plaintext() {
-    let cluster = DevCluster::start(Options::nodes(1));
-    let address = cluster.address(1);
-    let top = format!("top --once --cacert /dev/null/ca.crt --endpoints {address}");
-    let shown = output(&mut on_terminal(&cluster, &top));
-    assert_shows(&shown, "is not encrypted…PROTOCOL");
-}
 
 #[test]
 fn top_and_events_outlast_their_endpoint() {

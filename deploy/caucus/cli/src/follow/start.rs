@@ -6,7 +6,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use caucus_http_types::follow::{FollowBody, FollowPhase, FollowedKind};
-use caucus_sdk::PemSection;
+use caucus_sdk::{PemSection, with_scheme};
 use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 
@@ -86,16 +86,13 @@ fn urls(given: &[String], has_tls: bool) -> Result<Vec<String>, Fatal> {
     if given.is_empty() {
         return Err(Fatal::setup("--from needs at least one URL"));
     }
-    let implied = if has_tls { "https" } else { "http" };
     let complete = |url: &String| match url.split_once("://") {
         _ if url.contains('@') => Err(Fatal::setup(
             "--from: a URL must not contain credentials; use --from-user",
         )),
-        None => Ok(format!("{implied}://{url}")),
-        Some(("http", _)) if has_tls => Err(Fatal::setup(format!(
-            "--from: the TLS options require https, not `{url}`"
-        ))),
-        Some(("http" | "https", _)) => Ok(url.clone()),
+        None | Some(("http" | "https", _)) => {
+            with_scheme(url, has_tls).map_err(|why| Fatal::setup(format!("--from: {why}")))
+        }
         Some(_) => Err(Fatal::setup(format!(
             "--from: `{url}` is not http://HOST:PORT or https://HOST:PORT"
         ))),

@@ -26,6 +26,8 @@ from caucus.errors import ClosedError, ServerError, TLSError, TransportError, fr
 MESSAGE_BYTES_MAX = 64 << 20
 REVISION_BYTES_MAX = 512 << 20
 """The size of the fragments of one revision. JSON escapes can make a deletion of 64 MiB six times as large."""
+_LAPSED = "the token is invalid or has expired"
+"""The detail of `not_signed_in` for a request whose user has changed meanwhile. Wrong credentials have another."""
 _ENVELOPE = "application/vnd.caucus.envelope"
 _FOREIGN_DETAIL_MAX = 200
 _TARGET_BYTES_MAX = 65534
@@ -317,7 +319,11 @@ class Pool:
         if learn and (hint := response.header("Caucus-Hint")):
             learn(hint)
         if response.status >= 300:
-            raise await response.error()
+            error = await response.error()
+            # A retry presents the password or the certificate again, but a token stays invalid.
+            has_token = self._headers.get("Authorization", "").startswith("Bearer ")
+            error.transient |= error.code == "not_signed_in" and _LAPSED in error.detail and not has_token
+            raise error
         for warning in response.warnings():
             logging.getLogger("caucus").warning("%s: %s", request, warning)
         return response

@@ -14,7 +14,7 @@ from caucus._http import Response
 from caucus._request import Request
 from caucus._tasks import cancel
 from caucus._transport import Transport, backoff, log, overload_pause
-from caucus.errors import CaucusError, LimitError, RequestTimeoutError, ServerError, from_problem
+from caucus.errors import AuthenticationError, CaucusError, LimitError, RequestTimeoutError, ServerError, from_problem
 from caucus.resources import AsyncResource
 
 BUFFERED_MAX = 16
@@ -194,7 +194,10 @@ async def read_items[T](transport: Transport, source: Source[T], response: Respo
     except TimeoutError:
         raise RequestTimeoutError(f"{response.context} failed: the node is not responding or not ready") from None
     if message.get("event") == "end":
-        raise from_problem(response.context, message)
+        error = from_problem(response.context, message)
+        # The next connection authenticates again. Its refusal is permanent.
+        error.transient |= isinstance(error, AuthenticationError)
+        raise error
     return source.decode(message)
 
 
