@@ -19,8 +19,8 @@ def backup(world: World, random: Random, steps: int = 14) -> Operation:
     destination, is_full = world.destination, random.random() < 0.4
     store.observe()
     first, known, earlier = store.latest, len(destination.all), destination.existing()
-    command = Command("backup", "backup", "create", destination.address, *["--full"] * is_full, *world.key, *store.options,
-                      steps=steps)
+    command = Command("backup", "backup", "create", destination.address, *["--full"] * is_full, *world.encryption,
+                      *store.options, steps=steps)
     yield command
     is_claimed = any(abs(claim - second) < CLAIM_TIMEOUT_S for claim in destination.claims for second in command.seconds)
     if command.faults - {"paused"}:

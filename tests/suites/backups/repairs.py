@@ -17,7 +17,7 @@ HOUR_S = 3600
 
 
 def create(world: World, is_full: bool) -> Operation:
-    yield (command := Command("backup", "backup", "create", world.destination.address, *["--full"] * is_full, *world.key,
+    yield (command := Command("backup", "backup", "create", world.destination.address, *["--full"] * is_full, *world.encryption,
                               *world.main.options, steps=0))
     world.succeeded(command, {})
 
@@ -27,7 +27,7 @@ def run_schedule(world: World, is_full: bool) -> None:
     store = world.main
     world.tick(HOUR_S + 1)
     settings = [f"to={world.destination.address}", *(f"key_file={file}" for file in world.key[1:]), "every_minutes=60",
-                f"full_every_hours={1 if is_full else 90 * 24}", "keep_days=0"]
+                f"full_every_hours={1 if is_full else 90 * 24}", "keep_days=0", "unencrypted=true"]
     store.settings += [word for setting in settings for word in ("--set", f"backup.{setting}")]
     store.environment = world.environment
     store.kill(1)

@@ -46,6 +46,8 @@ class World:
             self.destination = Destination("s3://bucket/backups", server.bucket / "backups", verdict)
         (directory / "key").write_text(random.randbytes(32).hex())
         self.key = ["--key-file", str(directory / "key")] if random.random() < 0.6 else []
+        # The options of a command that writes a backup. A new bucket needs a key or the consent.
+        self.encryption = self.key or ["--unencrypted"]
         self.stores: list[Store] = []
         self.main, self.neighbour = self.add_store("main", random.randint(1, 3)), self.add_store("neighbour", 1)
         self.is_shared = random.random() < 0.4

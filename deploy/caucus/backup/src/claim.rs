@@ -53,6 +53,13 @@ impl State {
     }
 }
 
+/// Whether the claim belongs to an encrypted backup that has written a part.
+pub(crate) async fn is_encrypted(place: &Destination) -> Result<bool, Error> {
+    Ok(read(place)
+        .await?
+        .is_some_and(|state| state.signed.is_some()))
+}
+
 /// An interrupted backup.
 pub(crate) struct Interrupted {
     pub(crate) begun: PartialBackup,

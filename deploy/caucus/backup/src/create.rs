@@ -17,6 +17,7 @@ use crate::manifest::{self, FORMAT, Manifest};
 use crate::splitter::PartSplitter;
 use crate::{
     BackupName, BackupTimes, Chain, Destination, Error, Inventory, Key, Kind, RestorePoint,
+    plaintext,
 };
 
 /// Higher than any revision: no change follows it, so a read returns little but the cluster's ID.
@@ -76,10 +77,18 @@ pub struct BackupOptions {
     pub full: bool,
     /// The encryption key.
     pub key: Option<Arc<Key>>,
+    /// Whether a backup without a key may follow an encrypted one, or start a new S3 destination.
+    pub unencrypted: bool,
     /// The release that creates the backup.
     pub release: String,
     /// Returns the current time, in milliseconds of Unix time.
     pub now_ms: fn() -> u64,
+}
+
+impl BackupOptions {
+    fn lacks_key_and_consent(&self) -> bool {
+        self.key.is_none() && !self.unencrypted
+    }
 }
 
 /// The result of [`create`].
@@ -113,6 +122,9 @@ pub async fn create(
         generation,
         ..
     } = source.read(nothing).await.map_err(refused)?;
+    if backup_options.lacks_key_and_consent() {
+        plaintext::check_plaintext(place, &cluster).await?;
+    }
     let destination = (place, backup_options.key.as_deref());
     let mut claim = Claim::take(destination, attempt.id.clone(), (backup_options.now_ms)()).await?;
     let mut backup_writer = BackupWriter {
@@ -156,6 +168,10 @@ impl BackupWriter<'_> {
     async fn all(&mut self, claim: &mut Claim<'_>) -> Result<Created, Error> {
         let mut made = Created::default();
         self.inventory = self.place.list().await?;
+        // Another writer may have finished a backup between the first check and the claim.
+        if self.backup_options.lacks_key_and_consent() {
+            plaintext::check_inventory(self.place, &self.inventory, &self.cluster)?;
+        }
         // The writer may have stopped between writing the manifest and releasing the claim.
         let is_unfinished = |one: &Interrupted| !self.inventory.contains(&one.begun.manifest.id);
         if let Some(interrupted) = claim.interrupted().filter(is_unfinished)

@@ -88,7 +88,7 @@ impl Destination {
                 })
             }
             Address::Folder(folder) => {
-                std::fs::create_dir_all(&folder).map_err(|error| failed(error.to_string()))?;
+                folder::create(&folder).map_err(|error| failed(error.to_string()))?;
                 let store = LocalFileSystem::new_with_prefix(&folder);
                 let store = store.map_err(|error| failed(explain(&error)))?;
                 Ok(Destination {
@@ -162,6 +162,10 @@ impl Destination {
 
     /// Writes a file atomically.
     pub(crate) async fn put(&self, file: &str, bytes: Vec<u8>) -> Result<(), Error> {
+        if let Some(folder) = &self.folder {
+            let write = move |path: &FilePath| folder::write(path, &bytes, folder::replace);
+            return self.locally((folder, file), write).await;
+        }
         let path = join(&self.root, file);
         let put = self.put_as(&path, bytes, PutMode::Overwrite).await;
         put.map_err(|error| self.failed(file, &error))
@@ -195,24 +199,31 @@ impl Destination {
     /// Creates a file atomically; `false` if it exists with other content. Without conditional puts or hard links, the
     /// check and the write are separate steps, so the caller must exclude other writers.
     pub(crate) async fn put_once(&self, file: &str, bytes: Vec<u8>) -> Result<bool, Error> {
-        let path = join(&self.root, file);
-        let Err(error) = self.put_as(&path, bytes.clone(), PutMode::Create).await else {
+        let (copy, mut is_unsupported) = (bytes.clone(), true);
+        let created = if let Some(folder) = &self.folder {
+            // File systems without hard links return various errors, so each error counts as missing support.
+            let write = move |path: &FilePath| folder::write(path, &copy, folder::link);
+            self.locally((folder, file), write).await
+        } else {
+            let path = join(&self.root, file);
+            let put = self.put_as(&path, copy, PutMode::Create).await;
+            is_unsupported = matches!(
+                put,
+                Err(object_store::Error::NotImplemented { .. }
+                    | object_store::Error::NotSupported { .. })
+            );
+            put.map_err(|error| self.failed(file, &error))
+        };
+        let Err(error) = created else {
             return Ok(true);
         };
-        // File systems without hard links return various errors.
-        let is_unsupported = self.is_folder()
-            || matches!(
-                error,
-                object_store::Error::NotImplemented { .. }
-                    | object_store::Error::NotSupported { .. }
-            );
         match self.get(file).await? {
             Some(found) if found != bytes => Ok(false),
             // This also repeats a write whose sync has failed.
             _ if is_unsupported => self.put(file, bytes).await.map(|()| true),
             // The S3 client repeats a request after a server error, and then conflicts with its own object.
             Some(_) => Ok(true),
-            None => Err(self.failed(file, &error)),
+            None => Err(error),
         }
     }
 

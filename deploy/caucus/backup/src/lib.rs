@@ -48,6 +48,7 @@ mod manifest;
 mod name;
 mod part;
 mod pipeline;
+mod plaintext;
 mod point_in_time;
 mod restore;
 mod s3;
@@ -69,6 +70,7 @@ pub use gaps::{BackupAge, revision_floor};
 pub use inventory::{Inventory, Unreadable};
 pub use manifest::{Kind, Manifest, MetadataSummary};
 pub use name::BackupName;
+pub use plaintext::check_plaintext;
 pub use point_in_time::{PointInTime, Shortfall};
 pub use restore::{KeySelection, RestoreTarget, Restored, exceeded_limit, restore, write};
 pub use seal::{Key, Keyring};
@@ -164,6 +166,9 @@ pub enum Error {
         "the backup {0} is not encrypted, so the key cannot authenticate it: add --allow-unencrypted to accept it"
     )]
     Unencrypted(String),
+    /// A new backup has no key, but its destination requires one for this reason.
+    #[error("no backup was written, because {0}: specify --key-file, or add --unencrypted")]
+    PlaintextRefused(&'static str),
     /// The key file is too short.
     #[error(
         "a key file must contain at least 32 characters; generate one with `openssl rand -hex 32`"

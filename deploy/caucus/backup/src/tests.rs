@@ -7,6 +7,7 @@ mod keys;
 mod leases;
 mod metadata;
 mod parts;
+mod privacy;
 mod pruning;
 mod releases;
 mod selection;
@@ -184,6 +185,7 @@ fn backup_options(full: bool, key: Option<&Arc<Key>>) -> BackupOptions {
     BackupOptions {
         full,
         key: key.cloned(),
+        unencrypted: true,
         release: "test".to_owned(),
         now_ms,
     }

@@ -103,18 +103,31 @@ impl State {
     }
 }
 
-/// Writes a file atomically.
+/// Writes a private file atomically.
 pub(super) fn replace_file(path: &Path, text: &[u8]) -> Result<(), Fatal> {
     let cannot = |error: std::io::Error| Fatal::failed(format!("{}: {error}", path.display()));
     let mut beside = path.as_os_str().to_owned();
     beside.push(".new");
-    std::fs::write(&beside, text).map_err(cannot)?;
+    caucus_cli::private::write(Path::new(&beside), text).map_err(cannot)?;
     std::fs::rename(&beside, path).map_err(cannot)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::Permissions;
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
+
+    #[test]
+    fn a_state_file_is_private_despite_a_readable_leftover() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, leftover) = (dir.path().join("state"), dir.path().join("state.new"));
+        std::fs::write(&leftover, "").unwrap();
+        std::fs::set_permissions(&leftover, Permissions::from_mode(0o644)).unwrap();
+        replace_file(&path, b"{}").unwrap();
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
 
     #[test]
     fn import_resumes_from_the_saved_state() {

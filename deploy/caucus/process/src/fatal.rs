@@ -62,6 +62,7 @@ impl From<caucus_backup::Error> for Fatal {
             | Error::AmbiguousTime(_)
             | Error::PartOfTree(_)
             | Error::NeedsKey(_)
+            | Error::PlaintextRefused(_)
             | Error::WrongKey(_)
             | Error::Unencrypted(_)
             | Error::WeakKey

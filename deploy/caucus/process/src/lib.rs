@@ -6,8 +6,10 @@
 pub mod clock;
 pub mod escape;
 pub mod fatal;
+pub mod git;
 pub mod key_file;
 pub mod log_queue;
+pub mod private;
 pub mod secrets;
 pub mod stderr;
 pub mod stdout;

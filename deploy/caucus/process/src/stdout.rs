@@ -6,7 +6,10 @@
 //! | closed descriptor (`>&-`) | none, because Rust's runtime opens `/dev/null` in its place |
 //! | any other, such as a full disk | exit code 1 with the cause |
 
+use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal as _, Write as _, stdout};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::PermissionsExt as _;
 
 use crate::escape::escape_bytes;
 use crate::fatal::Fatal;
@@ -52,6 +55,14 @@ pub fn has_reader(printed: Result<(), Fatal>) -> Result<bool, Fatal> {
 }
 
 /// Returns a writer for an archive. The caller must flush it and report a closed pipe, because a partial archive is useless.
+///
+/// An archive holds all values and the password hashes, so a file that the shell has created for it becomes private.
 pub fn archive_writer() -> impl io::Write {
+    if let Ok(file) = stdout().as_fd().try_clone_to_owned().map(File::from)
+        && file.metadata().is_ok_and(|found| found.is_file())
+    {
+        // Only the owner can change the mode, and some file systems have none.
+        _ = file.set_permissions(Permissions::from_mode(0o600));
+    }
     io::BufWriter::new(stdout())
 }

@@ -43,9 +43,10 @@ fn backups_are_stored_in_an_s3_bucket() {
     };
     run_command("kv put /a 1", "secret").succeeds();
     wait_for("the S3 server to become ready", LIMIT, || {
-        let saved = run_command("backup create s3://bucket/caucus", "secret");
-        (saved.code == Some(0)).then_some(())
+        let refused = run_command("backup create s3://bucket/caucus", "secret");
+        refused.stderr.contains("--unencrypted").then_some(())
     });
+    run_command("backup create s3://bucket/caucus --unencrypted", "secret").succeeds();
     run_command("kv put /a 2", "secret").succeeds();
     run_command("backup create s3://bucket/caucus", "secret").succeeds();
     run_command(

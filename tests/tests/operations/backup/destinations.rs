@@ -73,6 +73,28 @@ fn failure(cluster: &DevCluster) -> String {
 }
 
 #[test]
+fn a_schedule_without_a_key_adds_nothing_to_encrypted_backups() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let at = |name: &str| dir.path().join(name).display().to_string();
+    let (to, key) = (at("backups"), at("key"));
+    std::fs::write(&key, "k".repeat(32)).expect("failed to write the file");
+    let lost = DevCluster::start(Options::nodes(1));
+    run_at(
+        &lost.endpoints(),
+        &format!("backup create {to} --key-file {key}"),
+    )
+    .succeeds();
+    drop(lost);
+    // An empty cluster would skip its backup.
+    let mut cluster = DevCluster::start(Options::nodes(1));
+    run_at(&cluster.endpoints(), "kv put /a 1").succeeds();
+    cluster.down();
+    let mut cluster = cluster.with(&format!("backup.to={to}"));
+    cluster.up();
+    assert!(failure(&cluster).contains("backup.unencrypted = true"));
+}
+
+#[test]
 fn backup_errors_do_not_stop_or_block_a_node() {
     let dir = tempfile::tempdir().expect("a folder");
     let at = |name: &str| dir.path().join(name).display().to_string();

@@ -105,5 +105,7 @@ fn reads_keys_in_utf16(cluster: &DevCluster, dir: &Path) {
         run(&format!("backup verify {folder} --key-file {}", at(reader))).succeeds();
     }
     let plain = format!("backup create {}", at("raw-backups"));
+    run_at(&cluster.endpoints(), &plain).fails(2, &["is encrypted", "--unencrypted"]);
+    let plain = format!("{plain} --unencrypted");
     run_at(&cluster.endpoints(), &plain).assert_stderr(0, &["NOT encrypted"]);
 }

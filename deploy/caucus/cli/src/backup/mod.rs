@@ -83,6 +83,9 @@ pub struct CreateArgs {
     /// A file with the encryption key, at least 32 characters. The backup cannot be read without it.
     #[arg(long, value_name = "FILE", env = "CAUCUS_BACKUP_KEY_FILE")]
     key_file: Option<PathBuf>,
+    /// Write without a key, although the destination's backups are encrypted or it is a new S3 destination.
+    #[arg(long, conflicts_with = "key_file")]
+    unencrypted: bool,
     #[command(flatten)]
     target: ClientArgs,
 }
@@ -134,6 +137,7 @@ async fn create(args: CreateArgs) -> Result<(), Fatal> {
     let backup_options = BackupOptions {
         full: args.full,
         key: key.map_err(Fatal::setup)?,
+        unencrypted: args.unencrypted,
         release: env!("CARGO_PKG_VERSION").to_owned(),
         now_ms: unix_ms,
     };

@@ -54,6 +54,9 @@ pub struct RecoverArgs {
     /// A file with the encryption key, at least 32 characters. The backup cannot be read without it.
     #[arg(long, value_name = "FILE", env = "CAUCUS_BACKUP_KEY_FILE")]
     key_file: Option<PathBuf>,
+    /// Write without a key, although the destination's backups are encrypted or it is a new S3 destination.
+    #[arg(long, conflicts_with = "key_file")]
+    unencrypted: bool,
     #[command(flatten)]
     options: RecoveryOptions,
     /// The directory for temporary files [default: $TMPDIR or /tmp].
@@ -95,7 +98,8 @@ pub fn run(args: RecoverArgs) -> Result<(), Fatal> {
         }
     }
     if let Some(to) = to {
-        block_on_main_thread(check_destination(to, &cluster))?;
+        let lacks_consent = key.is_none() && !args.unencrypted;
+        block_on_main_thread(check_destination(to, &cluster, lacks_consent))?;
     }
     let scratch = ScratchDir::create(&temporary, unix_ms());
     let scratch = scratch.map_err(|error| {
@@ -126,6 +130,7 @@ pub fn run(args: RecoverArgs) -> Result<(), Fatal> {
         let options = BackupOptions {
             full: true,
             key,
+            unencrypted: args.unencrypted,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             now_ms: unix_ms,
         };
@@ -146,17 +151,19 @@ pub fn run(args: RecoverArgs) -> Result<(), Fatal> {
 }
 
 /// The backups of one cluster form chains by revision. A recovered backup lacks writes below its revision, so it must
-/// not join such a chain.
-async fn check_destination(to: &str, cluster: &str) -> Result<(), Fatal> {
+/// not join such a chain. `lacks_consent` means that neither a key nor `--unencrypted` is given.
+async fn check_destination(to: &str, cluster: &str, lacks_consent: bool) -> Result<(), Fatal> {
     if to == "-" {
         return Err(Fatal::setup("--to: give a folder or s3://BUCKET/PREFIX"));
     }
-    let inventory = Destination::open(to)?.list().await?;
+    let place = Destination::open(to)?;
+    let inventory = place.list().await?;
     match inventory.of(cluster).last() {
         Some(existing) => Err(Fatal::setup(format!(
             "--to: the destination already contains the backup {} of this cluster; choose a new destination",
             existing.id
         ))),
+        None if lacks_consent => Ok(caucus_backup::check_plaintext(&place, cluster).await?),
         None => Ok(()),
     }
 }

@@ -35,7 +35,7 @@ impl DevNode {
 
     /// Returns the node's client URL.
     pub(super) fn url(&self) -> String {
-        let scheme = self.config.tls.scheme();
+        let scheme = self.config.scheme();
         format!("{scheme}://{}", self.config.listen.client)
     }
 
@@ -54,7 +54,10 @@ impl DevNode {
         if fs::read_to_string(&file).is_ok_and(|found| found == text) {
             return Ok(());
         }
-        let attempt = fs::create_dir_all(&self.dir).and_then(|()| fs::write(&file, text));
+        let created = caucus_process::private::directories()
+            .recursive(true)
+            .create(&self.dir);
+        let attempt = created.and_then(|()| fs::write(&file, text));
         attempt.map_err(|error| Fatal::failed(format!("{}: {error}", file.display())))
     }
 }

@@ -119,7 +119,8 @@ impl DevSupervisor {
             };
             let (url, dir) = (place.url(), place.dir.clone());
             // The creation is exclusive, so the removal below never deletes an existing directory.
-            std::fs::create_dir(&dir)
+            caucus_process::private::directories()
+                .create(&dir)
                 .map_err(|error| Fatal::failed(format!("{}: {error}", dir.display())))?;
             place.write()?;
             self.start(place)?;
@@ -181,6 +182,7 @@ fn client_files(args: &Args) -> ClientFiles {
     ClientFiles {
         ca: args.tls.then(|| args.data_dir.join("ca.crt")),
         revoked: None,
+        issued: None,
         identity: args.tls.then(|| Identity {
             cert: args.data_dir.join("client.crt"),
             key: args.data_dir.join("client.key"),

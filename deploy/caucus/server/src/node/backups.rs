@@ -101,6 +101,14 @@ impl Term {
     }
 }
 
+/// Describes the failure of a backup. A remedy names the node's settings, not the options of a command.
+fn describe(error: &Error) -> String {
+    if let Error::PlaintextRefused(why) = error {
+        return format!("{why}: set backup.key_file, or backup.unencrypted = true");
+    }
+    error.to_string()
+}
+
 impl BackupSchedule {
     /// Returns `None` if no destination is configured. Performs no I/O.
     pub(super) fn new(config: &config::Backup) -> Option<BackupSchedule> {
@@ -383,6 +391,7 @@ impl BackupSchedule {
         let backup_options = BackupOptions {
             full: is_full_due,
             key,
+            unencrypted: self.config.unencrypted,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             now_ms: unix_ms,
         };
@@ -394,7 +403,7 @@ impl BackupSchedule {
                 }
                 return Ok(None);
             }
-            made => made.map_err(|error| error.to_string())?,
+            made => made.map_err(|error| describe(&error))?,
         };
         term.is_postponed = false;
         self.record_success(&made);
@@ -524,6 +533,7 @@ mod tests {
             let options = BackupOptions {
                 full: true,
                 key: None,
+                unencrypted: false,
                 release: "test".to_owned(),
                 now_ms: || 1_790_000_000_000,
             };

@@ -123,8 +123,10 @@ fn load() -> Vec<(String, String, String)> {
 
 fn store(previews: &[(String, String, String)]) -> io::Result<()> {
     let file = location().ok_or(io::ErrorKind::NotFound)?;
-    std::fs::create_dir_all(file.with_file_name(""))?;
+    caucus_process::private::directories()
+        .recursive(true)
+        .create(file.with_file_name(""))?;
     let beside = file.with_extension(std::process::id().to_string());
-    std::fs::write(&beside, serde_json::to_vec(previews)?)?;
+    caucus_process::private::write(&beside, &serde_json::to_vec(previews)?)?;
     std::fs::rename(beside, file)
 }
