@@ -61,7 +61,7 @@ fn only_changed_files_are_published_and_their_bytes_stay() {
     write(dir, ".env", "A=2\r\n");
     fs::remove_file(dir.join("bom.json")).expect("the file exists");
     fs::remove_file(dir.join("old.properties")).expect("the file exists");
-    let pushed = push(&cluster, dir, "app/prod");
+    let pushed = push(&cluster, dir, "app/prod --diff");
     pushed.assert_stderr(0, &["-A=1\n+A=2", "bom.json and 1 more have no file"]);
     assert_eq!(changes(pushed), ["changed app/prod/.env 2"]);
     let pruned = push(&cluster, dir, "app/prod --prune --exclude *.properties");
@@ -69,6 +69,76 @@ fn only_changed_files_are_published_and_their_bytes_stay() {
     write(dir, "bom.json", "{}");
     let again = changes(push(&cluster, dir, "app/prod"));
     assert_eq!(again, ["added app/prod/bom.json 3"]);
+}
+
+fn git(directory: &Path, args: &str) {
+    let mut git = process::command_of(Path::new("git"), &[], &Vec::from_iter(args.split(' ')));
+    process::finish(git.current_dir(directory)).succeeds();
+}
+
+#[test]
+fn ignored_files_are_neither_published_nor_pruned() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let temporary = tempfile::tempdir().expect("a directory");
+    let (top, dir) = (temporary.path(), &temporary.path().join("conf"));
+    write(top, ".gitignore", "*.env\nkeys/\nbuild/\n");
+    write(dir, "nested/.gitignore", "local\n");
+    for name in [
+        ".env",
+        ":a.env",
+        "keys/a",
+        "nested/local",
+        "old",
+        "tracked.env",
+    ] {
+        write(dir, name, "A=1");
+    }
+    git(top, "init");
+    git(top, "add --force conf/tracked.env");
+    git(&dir.join("nested"), "init");
+    let pushed = push(&cluster, dir, "app");
+    pushed.assert_stderr(0, &["skipping .env, which git ignores"]);
+    assert_eq!(
+        changes(pushed),
+        ["added app/old 1", "added app/tracked.env 1"]
+    );
+
+    assert_eq!(changes(push(&cluster, dir, "app --no-ignore")).len(), 4);
+    fs::remove_dir_all(dir.join("keys")).expect("the directory exists");
+    fs::remove_file(dir.join("old")).expect("the file exists");
+    assert_eq!(
+        changes(push(&cluster, dir, "app --prune")),
+        ["deleted app/old 2"]
+    );
+
+    std::os::unix::fs::symlink(".env", dir.join("link")).expect("a link");
+    push(&cluster, dir, "app").fails(2, &["git ignores the link's target"]);
+    let mut without_git = process::command(&format!("config push {} app", dir.display()));
+    without_git
+        .env("PATH", top)
+        .env("CAUCUS_ENDPOINTS", cluster.endpoints());
+    process::finish(&mut without_git).fails(2, &["cannot run git", "--no-ignore"]);
+    // The user has named this directory, although git ignores it.
+    write(top, "build/a", "1");
+    assert_eq!(
+        changes(push(&cluster, &top.join("build"), "built")),
+        ["added built/a 1"]
+    );
+}
+
+#[test]
+fn a_log_receives_no_contents() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let temporary = tempfile::tempdir().expect("a directory");
+    for name in ["a.env", "b.json", "c.yaml", "d.toml", "e.txt"] {
+        write(temporary.path(), name, "swordfish: [\"swordfish = {");
+    }
+    for format in ["table", "json", "yaml"] {
+        let options = format!("{format} --allow-syntax-errors -o {format}");
+        let pushed = push(&cluster, temporary.path(), &options);
+        assert!(!pushed.stderr.contains("swordfish"), "{pushed:?}");
+        assert!(!pushed.succeeds().contains("swordfish"));
+    }
 }
 
 #[test]

@@ -59,6 +59,25 @@ fn commands_show_their_views() {
 }
 
 #[test]
+fn a_push_shows_its_diff_only_to_a_person() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::write(dir.path().join("a.txt"), "swordfish").expect("a file");
+    for (option, ci, is_shown) in [
+        ("", "", true),
+        ("--no-diff", "", false),
+        ("", "true", false),
+    ] {
+        let args = format!(
+            "config push {} app --dry-run {option}",
+            dir.path().display()
+        );
+        let shown = output(on_terminal(&cluster, &args).env("CI", ci));
+        assert_eq!(shown.contains("swordfish"), is_shown, "{shown}");
+    }
+}
+
+#[test]
 fn stored_text_is_escaped_only_on_a_terminal() {
     let cluster = DevCluster::start(Options::nodes(1));
     for args in [

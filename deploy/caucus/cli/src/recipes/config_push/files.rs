@@ -1,13 +1,15 @@
 //! Reads the files of a directory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use caucus_process::git;
 use globset::{GlobBuilder, GlobMatcher};
 
 use crate::fatal::Fatal;
+use crate::notice;
 
 /// The size limit of a configuration value.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -47,7 +49,22 @@ pub(super) fn is_excluded(name: &str, exclusions: &[NamePattern]) -> bool {
     name.split('/').any(is_bookkeeping) || exclusions.iter().any(|pattern| pattern.matches(name))
 }
 
+/// Whether git's rules apply. They do not if git ignores the whole directory, such as the output of a build.
+pub(super) fn obeys_git(directory: &Path) -> Result<bool, Fatal> {
+    let root = directory
+        .canonicalize()
+        .map_err(|error| unusable(directory, error))?;
+    Ok(!git::is_ignored(&root).map_err(git_failure)?)
+}
+
+pub(super) fn git_failure(error: std::io::Error) -> Fatal {
+    Fatal::setup(format!(
+        "cannot find the files that git ignores: {error}; --no-ignore publishes them too"
+    ))
+}
+
 struct DirectoryWalk<'a> {
+    obeys_git: bool,
     /// The canonical path of the directory.
     root: PathBuf,
     exclusions: &'a [NamePattern],
@@ -66,6 +83,7 @@ fn unusable(path: &Path, why: impl std::fmt::Display) -> Fatal {
 pub(super) fn read(
     directory: &Path,
     exclusions: &[NamePattern],
+    obeys_git: bool,
 ) -> Result<BTreeMap<String, Vec<u8>>, Fatal> {
     let root = directory.canonicalize();
     let root = root.map_err(|error| unusable(directory, error))?;
@@ -73,6 +91,7 @@ pub(super) fn read(
         open: vec![root.clone()],
         root,
         exclusions,
+        obeys_git,
         files: BTreeMap::new(),
         entry_count: 0,
         total_bytes: 0,
@@ -83,11 +102,24 @@ pub(super) fn read(
 
 impl DirectoryWalk<'_> {
     fn directory(&mut self, directory: &Path, prefix: &str) -> Result<(), Fatal> {
-        for entry in fs::read_dir(directory).map_err(|error| unusable(directory, error))? {
-            let entry = entry.map_err(|error| unusable(directory, error))?;
-            let (path, own_name) = (entry.path(), entry.file_name());
+        let names = fs::read_dir(directory).and_then(|entries| {
+            let names = entries.map(|entry| Ok(entry?.file_name()));
+            names.collect::<Result<BTreeSet<_>, _>>()
+        });
+        let names = names.map_err(|error| unusable(directory, error))?;
+        let asked = names
+            .iter()
+            .filter(|_| self.obeys_git)
+            .filter_map(|name| name.to_str());
+        let ignored = git::ignored(directory, asked).map_err(git_failure)?;
+        for own_name in names {
+            let path = directory.join(&own_name);
             let name = format!("{prefix}{}", own_name.to_string_lossy());
             if is_excluded(&name, self.exclusions) {
+                continue;
+            }
+            if own_name.to_str().is_some_and(|name| ignored.contains(name)) {
+                notice!("skipping {}, which git ignores", name.escape_debug());
                 continue;
             }
             if own_name.to_str().is_none() || name.chars().any(|it| it.is_ascii_control()) {
@@ -112,6 +144,12 @@ impl DirectoryWalk<'_> {
         if !inside.is_ok_and(|name| !is_excluded(&name.to_string_lossy(), &[])) {
             let why = "the link leads outside the directory's files; copy the file, or --exclude the link";
             return Err(unusable(path, why));
+        }
+        if self.obeys_git && path.is_symlink() && git::is_ignored(&target).map_err(git_failure)? {
+            return Err(unusable(
+                path,
+                "git ignores the link's target; --exclude the link",
+            ));
         }
         if self.open.contains(&target) {
             return Err(unusable(path, "the link leads to a directory above it"));

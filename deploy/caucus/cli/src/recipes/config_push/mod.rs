@@ -5,6 +5,7 @@ mod files;
 mod plan;
 
 use std::collections::BTreeMap;
+use std::io::{IsTerminal as _, stderr};
 use std::path::PathBuf;
 
 use caucus_schema::formats::{self, Format};
@@ -27,8 +28,8 @@ use crate::terminal::{self, Screen, Tone};
 /// Publish the changed files of a directory atomically.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The command prints a diff to standard error. Nothing is published if a file has a syntax error or violates a schema, or if
-another client changes one of the values meanwhile.
+Files that git ignores are neither published nor pruned. Nothing is published if a file has a syntax error or violates a
+schema, or if another client changes one of the values meanwhile.
 
 Examples:
   caucus config push config/prod shop/prod --dry-run
@@ -51,13 +52,19 @@ pub struct PushArgs {
     /// Neither publish nor prune the names that match this pattern, such as '*.md' or 'secrets/'.
     #[arg(long, value_name = "PATTERN", value_parser = NamePattern::parse)]
     exclude: Vec<NamePattern>,
+    /// Also publish and prune the names that git ignores.
+    #[arg(long)]
+    no_ignore: bool,
     /// Declare the charset of the files that match a pattern, such as '*.properties=iso-8859-1'. The last match applies.
     #[arg(long, value_name = "PATTERN=CHARSET", value_parser = CharsetRule::parse)]
     charset: Vec<CharsetRule>,
     /// Publish files with syntax errors.
     #[arg(long)]
     allow_syntax_errors: bool,
-    /// Omit the diff, which shows the contents of the files.
+    /// Print a diff, which shows the contents of the files, to standard error [default: only to a terminal, unless CI is set].
+    #[arg(long, overrides_with = "no_diff")]
+    diff: bool,
+    /// Omit the diff on a terminal too.
     #[arg(long)]
     no_diff: bool,
     /// The author of the change.
@@ -90,7 +97,9 @@ pub(super) async fn push(args: PushArgs, target: &RecipeArgs) -> Result<(), Fata
     let client = Client::of(target.cluster.connect()?.on_warning(warn_unless_syntax));
     let changes = find_changes(&args, &client).await?;
     check_syntax(&args, &changes)?;
-    if !args.no_diff {
+    // Some CI systems record the output of a pseudo-terminal.
+    let is_interactive = stderr().is_terminal() && !caucus_process::stdout::is_set("CI");
+    if args.diff || (is_interactive && !args.no_diff) {
         changes.iter().for_each(|change| print_diff(&change.diff()));
     }
     let empty = ConfigEdits::new().author(&args.author);
@@ -134,17 +143,23 @@ async fn find_changes(args: &PushArgs, client: &Client) -> Result<Vec<FileChange
         let form = "the prefix must have the form NAMESPACE or NAMESPACE/SEGMENT/…";
         return Err(Fatal::setup(form));
     }
-    let files = files::read(&args.directory, &args.exclude)?;
+    let obeys_git = !args.no_ignore && files::obeys_git(&args.directory)?;
+    let files = files::read(&args.directory, &args.exclude, obeys_git)?;
     if files.is_empty() {
         let directory = args.directory.display();
         return Err(Fatal::setup(format!("{directory} has no files to publish")));
     }
     let mut values = client.config().list(prefix).await?;
-    values.retain(|value| {
-        let name = value.path.get(prefix.len() + 1..).unwrap_or_default();
-        !files::is_excluded(name, &args.exclude)
-    });
-    let (mut changes, deletions) = plan::compare(prefix, files, values, &args.charset);
+    values.retain(|value| !files::is_excluded(relative(&value.path, prefix), &args.exclude));
+    let (mut changes, mut deletions) = plan::compare(prefix, files, values, &args.charset);
+    if obeys_git {
+        let names = deletions
+            .iter()
+            .map(|deletion| relative(&deletion.path, prefix));
+        let ignored = caucus_process::git::ignored(&args.directory, names);
+        let ignored = ignored.map_err(files::git_failure)?;
+        deletions.retain(|deletion| !ignored.contains(relative(&deletion.path, prefix)));
+    }
     match &deletions[..] {
         _ if args.prune => changes.extend(deletions),
         [] => {}
@@ -155,6 +170,11 @@ async fn find_changes(args: &PushArgs, client: &Client) -> Result<Vec<FileChange
         }
     }
     Ok(changes)
+}
+
+/// Returns the name of a value's file.
+fn relative<'a>(path: &'a str, prefix: &str) -> &'a str {
+    path.get(prefix.len() + 1..).unwrap_or_default()
 }
 
 /// Omits the cluster's warnings about syntax, because [`check_syntax`] has already checked every file.
