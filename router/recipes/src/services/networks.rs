@@ -1,94 +1,49 @@
 //! The networks that health checks may connect to.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::str::FromStr;
+use std::sync::{Arc, LazyLock};
 
-use ipnet::IpNet;
-use serde::{Deserialize, Serialize};
+pub use caucus_access::Network;
 
-/// An IP network in CIDR notation, or a single address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub struct Network(IpNet);
+/// The private and shared address ranges.
+const PRIVATE: &str = "10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 100.64.0.0/10 fc00::/7";
+/// The ranges that lead to the node's own machine. A connection to the unspecified address does too.
+const LOOPBACK: &str = "127.0.0.0/8 ::1 0.0.0.0 ::";
+/// The ranges and addresses at which cloud providers serve instance credentials: link-local, and those of Alibaba Cloud, Azure,
+/// Oracle Cloud (two), AWS (two), Google Cloud, Akamai and Scaleway.
+const METADATA: &str = "169.254.0.0/16 fe80::/10 100.100.100.200 168.63.129.16 192.0.0.192 fd00:c1::a9fe:a9fe \
+    fd00:ec2::254 fd00:ec2::23 fd20:ce::254 fd00:a9fe:a9fe::1 fd00:42::42";
 
-fn is_link_local(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => address.is_link_local(),
-        IpAddr::V6(address) => address.is_unicast_link_local(),
-    }
+/// The ranges that a wider entry of the list does not open.
+static PROTECTED: LazyLock<Vec<Network>> =
+    LazyLock::new(|| parse(LOOPBACK).chain(parse(METADATA)).collect());
+
+fn parse(list: &str) -> impl Iterator<Item = Network> {
+    let networks = list.split_whitespace();
+    networks.map(|text| text.parse().expect("the network is valid"))
 }
 
-impl Network {
-    /// Whether the network lies within 169.254.0.0/16 or fe80::/10.
-    fn is_link_local(&self) -> bool {
-        let bits_min = if self.0.addr().is_ipv4() { 16 } else { 10 };
-        is_link_local(self.0.addr()) && self.0.prefix_len() >= bits_min
+/// Returns the networks of a router whose client port listens at `client`. An empty setting stands for the private ranges, and
+/// includes loopback if only the router's own machine can register services through that port.
+pub(super) fn allowed(configured: &[Network], client: IpAddr) -> Arc<[Network]> {
+    if !configured.is_empty() {
+        return configured.into();
     }
+    let loopback = parse(LOOPBACK).filter(|_| client.to_canonical().is_loopback());
+    parse(PRIVATE).chain(loopback).collect()
 }
 
-impl FromStr for Network {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Network, String> {
-        let invalid = || {
-            format!("`{text}` is not a network such as 10.0.0.0/8 or fd00::/8, or an IP address")
-        };
-        let (address, prefix) = match text.trim().split_once('/') {
-            Some((address, prefix)) => (address, Some(prefix)),
-            None => (text.trim(), None),
-        };
-        let address: IpAddr = address.parse().map_err(|_| invalid())?;
-        let bits_max = if address.is_ipv4() { 32 } else { 128 };
-        let prefix_bits = prefix.map_or(Ok(bits_max), str::parse::<u8>).ok();
-        let network = prefix_bits.and_then(|bits| IpNet::new(address, bits).ok());
-        let network = network.ok_or_else(invalid)?;
-        if address != address.to_canonical() {
-            return Err(format!(
-                "`{text}` is an IPv4-mapped network; write it in IPv4 notation"
-            ));
-        }
-        match network.network() == address {
-            true => Ok(Network(network)),
-            false => Err(format!(
-                "`{text}` has host bits set; write the first address of the network"
-            )),
-        }
-    }
-}
-
-impl TryFrom<String> for Network {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Network, String> {
-        text.parse()
-    }
-}
-
-impl fmt::Display for Network {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl From<Network> for String {
-    fn from(network: Network) -> String {
-        network.to_string()
-    }
-}
-
-/// Whether a check may connect to an address. An empty list allows all networks. A link-local address, where cloud providers
-/// serve instance credentials, is allowed only by an entry that is itself link-local.
+/// Whether a check may connect to an address. An address in a protected range needs an entry within that range.
 fn permit(allowed: &[Network], address: IpAddr) -> Result<(), String> {
     let address = address.to_canonical();
-    let mut matching = allowed
-        .iter()
-        .filter(|network| network.0.contains(&address));
-    let why = match is_link_local(address) {
-        true if matching.any(Network::is_link_local) => return Ok(()),
-        true => "is link-local and not listed in",
-        false if allowed.is_empty() || matching.next().is_some() => return Ok(()),
-        false => "is outside",
+    let matching = allowed.iter().filter(|network| network.contains(address));
+    let protected = PROTECTED.iter().find(|range| range.contains(address));
+    let why = match (matching.map(Network::prefix_bits).max(), protected) {
+        (None, _) => "is outside",
+        (Some(bits), Some(range)) if bits < range.prefix_bits() => {
+            "is a loopback, link-local or metadata address, and needs its own entry in"
+        }
+        (Some(_), _) => return Ok(()),
     };
     Err(format!(
         "check refused: {address} {why} services.check_networks"
@@ -115,13 +70,51 @@ mod tests {
     use super::*;
 
     #[test]
-    fn link_local_and_unlisted_addresses_are_refused() {
+    fn the_default_allows_only_private_ranges() {
+        let is_allowed = |client: &str, address: &str| {
+            let networks = allowed(&[], client.parse().unwrap());
+            permit(&networks, address.parse().unwrap()).is_ok()
+        };
+        for client in ["127.0.0.1", "::1", "10.0.0.1", "0.0.0.0", "::"] {
+            for address in [
+                "10.1.2.3",
+                "172.31.0.1",
+                "192.168.0.1",
+                "100.64.0.1",
+                "fd12::1",
+            ] {
+                assert!(is_allowed(client, address), "{address} at {client}");
+            }
+            for address in [
+                "192.0.2.1",
+                "172.32.0.1",
+                "2001:db8::1",
+                "::ffff:169.254.7.7",
+            ] {
+                assert!(!is_allowed(client, address), "{address} at {client}");
+            }
+            for address in parse(METADATA).map(|range| range.address().to_string()) {
+                assert!(!is_allowed(client, &address), "{address} at {client}");
+            }
+            for address in ["127.0.0.1", "::1", "::ffff:127.0.0.2", "0.0.0.0", "::"] {
+                let expected = ["127.0.0.1", "::1"].contains(&client);
+                assert_eq!(
+                    is_allowed(client, address),
+                    expected,
+                    "{address} at {client}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn protected_and_unlisted_addresses_are_refused() {
         for (allowed, address, expected) in [
-            ("", "10.1.2.3", true),
-            ("", "127.0.0.1", true),
-            ("", "169.254.7.7", false),
-            ("", "::ffff:169.254.7.7", false),
-            ("", "fe80::1", false),
+            ("0.0.0.0/0 ::/0", "127.0.0.1", false),
+            ("0.0.0.0/0 ::/0", "0.0.0.0", false),
+            ("0.0.0.0/0 127.0.0.0/8", "127.0.0.1", true),
+            ("100.64.0.0/10", "100.100.100.200", false),
+            ("100.100.100.200", "100.100.100.200", true),
             ("0.0.0.0/0 ::/0", "169.254.7.7", false),
             ("0.0.0.0/0 ::/0", "febf::1", false),
             ("0.0.0.0/0 ::/0", "2001:db8::1", true),
@@ -140,21 +133,6 @@ mod tests {
             let networks: Vec<Network> = networks.collect();
             let verdict = permit(&networks, address.parse().unwrap());
             assert_eq!(verdict.is_ok(), expected, "{address} in [{allowed}]");
-        }
-    }
-
-    #[test]
-    fn invalid_networks_are_rejected() {
-        for text in [
-            "",
-            "example.org",
-            "10.0.0.0/33",
-            "10.0.0.0/",
-            "10.0.0.1/8",
-            "::/129",
-            "::ffff:10.0.0.0/104",
-        ] {
-            assert!(text.parse::<Network>().is_err(), "{text}");
         }
     }
 }

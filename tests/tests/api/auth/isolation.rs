@@ -245,9 +245,9 @@ fn health_checks_stay_inside_the_allowed_networks(node: &AuthNode) {
         node.allowed(ANN, &format!("PUT /v1/services/web/{id}"), &instance);
         wait_until("the health check to be rejected", LIMIT, || {
             let shown = node.allowed(ANN, &format!("GET /v1/services/web/{id}"), &Value::Null);
-            shown
-                .to_string()
-                .contains("is outside services.check_networks")
+            let shown = shown.to_string();
+            shown.contains("no evidence: check refused")
+                && shown.contains("is outside services.check_networks")
         });
         // The node's index entry is attached to the instance's lease, and must not block its removal.
         node.allowed(ANN, &format!("DELETE /v1/services/web/{id}"), &Value::Null);

@@ -53,7 +53,8 @@ pub(super) async fn run(
 ) {
     if config.has(NodeRole::Router) {
         let executor = Arc::new(ProbeExecutor::new(
-            config.services.check_networks[..].into(),
+            &config.services.check_networks,
+            config.listen.client.ip(),
         ));
         channel.serve(move |request| {
             let executor = executor.clone();

@@ -3,7 +3,6 @@
 //! Both messages are JSON. The request `null` is a ping. The response `null` means that no probe has run.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,7 +12,7 @@ use tokio::time::Instant;
 use super::schedule::seconds;
 use crate::metrics::SERVICES_CHECK_SECONDS;
 use crate::services::probe::{Observation, ProbeTarget, Prober};
-use crate::services::{Network, Status};
+use crate::services::{Network, Status, networks};
 
 /// The numbers of concurrent probes of responsive and of unresponsive instances. Their sockets must fit into the
 /// descriptors that the node reserves beside its client connections.
@@ -67,10 +66,10 @@ pub struct ProbeExecutor {
 }
 
 impl ProbeExecutor {
-    /// Probes connect only to the `allowed` networks; an empty list allows all but link-local addresses.
-    pub fn new(allowed: Arc<[Network]>) -> ProbeExecutor {
+    /// Probes connect only to the `configured` networks. The default depends on the address of the `client` port.
+    pub fn new(configured: &[Network], client: IpAddr) -> ProbeExecutor {
         ProbeExecutor {
-            prober: Prober::new(allowed),
+            prober: Prober::new(networks::allowed(configured, client)),
             slots: ProbeSlots::new(EXECUTOR_SLOTS),
         }
     }
@@ -142,7 +141,7 @@ mod tests {
     #[tokio::test]
     async fn unresponsive_instances_cannot_occupy_the_slots_of_others() {
         let allowed: Network = serde_json::from_str(r#""127.0.0.2/32""#).unwrap();
-        let executor = ProbeExecutor::new([allowed].into());
+        let executor = ProbeExecutor::new(&[allowed], [127, 0, 0, 1].into());
         let all = EXECUTOR_SLOTS.1 as u32;
         let _slots = executor.slots.unresponsive.try_acquire_many(all).unwrap();
         for unserved in [request(true), "null".into(), "[".into()] {
@@ -150,6 +149,6 @@ mod tests {
         }
         let response = executor.serve(request(false)).await;
         let response: ProbeResponse = serde_json::from_slice(&response).unwrap();
-        assert!(matches!(response.observation, Observation::Unreachable(_)));
+        assert!(matches!(response.observation, Observation::Inconclusive(_)));
     }
 }

@@ -36,7 +36,7 @@ impl std::fmt::Debug for Prober {
 }
 
 impl Prober {
-    /// Probes connect only to the `allowed` networks; an empty list allows all but link-local addresses.
+    /// Probes connect only to the `allowed` networks.
     pub fn new(allowed: Arc<[Network]>) -> Prober {
         Prober {
             allowed,
@@ -92,7 +92,8 @@ impl Prober {
             addresses.iter().map(socket).collect()
         };
         let sockets = permitted(&self.allowed, sockets);
-        let mut sockets = sockets.map_err(Observation::Unreachable)?;
+        // A refusal says nothing about the instance, so a wrong setting cannot remove a service from discovery.
+        let mut sockets = sockets.map_err(Observation::Inconclusive)?;
         sockets.truncate(ADDRESSES_MAX);
         addresses.retain(|address| sockets.iter().any(|socket| socket.ip() == *address));
         Ok(sockets)
