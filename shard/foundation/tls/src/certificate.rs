@@ -71,6 +71,21 @@ pub(crate) fn date_fault(chain: &[CertificateDer<'_>], now_s: i64) -> Option<Str
         .then(|| format!("the certificate has expired; its validity ended on {end}"))
 }
 
+/// Rejects a certificate whose usages exclude that of a server. A node has both usages, and an application usually has not.
+pub(crate) fn check_server_usage(cert: Option<&CertificateDer<'_>>) -> io::Result<()> {
+    let parsed = cert.and_then(|cert| X509Certificate::from_der(cert).ok());
+    let is_usable = parsed.is_some_and(|(_, cert)| {
+        let usage = cert.extended_key_usage();
+        usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth))
+    });
+    if is_usable {
+        return Ok(());
+    }
+    let why =
+        "its certificate is that of a client: a node's certificate also needs the usage serverAuth";
+    Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
+}
+
 /// Rejects a certificate that has none of the allowed names. An empty list allows all.
 pub(crate) fn check(allowed: &[String], cert: Option<&CertificateDer<'_>>) -> io::Result<()> {
     let Some(cert) = cert.filter(|_| !allowed.is_empty()) else {

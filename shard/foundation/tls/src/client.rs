@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
@@ -13,9 +14,13 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::files::{FileLoader, certificates, from_disk, from_small_file, provider};
+use crate::files::{
+    FileLoader, certificates, from_disk, from_small_file, presented, presented_files, provider,
+};
 use crate::reload::Reloading;
-use crate::{Error, Identity, Stream, unverified, verifier};
+use crate::sessions::{Session, Sessions};
+use crate::verifier::{self, TrustFiles};
+use crate::{Error, Identity, Issued, Revocable, Stream, unverified};
 
 /// The files that configure a TLS client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -26,6 +31,8 @@ pub struct ClientFiles {
     pub revoked: Option<PathBuf>,
     /// The client certificate and key for mutual TLS.
     pub identity: Option<Identity>,
+    /// A secret file whose CA also verifies servers, and which issues the client certificate if `identity` is `None`.
+    pub issued: Option<Issued>,
 }
 
 /// The label of a PEM section, and its contents in DER.
@@ -62,31 +69,47 @@ impl ClientFiles {
 
     /// Builds a configuration from the current files. An error names the invalid file.
     pub fn config(&self) -> Result<ClientConfig, Error> {
-        self.config_from(&from_disk)
+        Ok(Arc::unwrap_or_clone(self.config_from(&from_disk)?.config))
     }
 
-    fn config_from(&self, load: FileLoader<'_>) -> Result<ClientConfig, Error> {
-        let builder = builder()?;
-        let builder = match &self.ca {
-            None => builder.with_root_certificates(system_roots()),
-            Some(ca) => {
-                let verifier = verifier::of_servers(ca, self.revoked.as_deref(), load)?;
-                builder
-                    .dangerous()
-                    .with_custom_certificate_verifier(verifier)
-            }
+    pub(crate) fn trust(&self) -> Option<TrustFiles<'_>> {
+        TrustFiles::new(
+            self.ca.as_deref(),
+            self.revoked.as_deref(),
+            self.issued.as_ref(),
+        )
+    }
+
+    fn config_from(&self, load: FileLoader<'_>) -> Result<LoadedClientConfig, Error> {
+        let verifier = self.trust().map(|trust| verifier::of_servers(trust, load));
+        let verifier = verifier.transpose()?;
+        let builder = match verifier.clone() {
+            None => builder()?.with_root_certificates(system_roots()),
+            Some(verifier) => builder()?
+                .dangerous()
+                .with_custom_certificate_verifier(verifier),
         };
-        let mut config = match &self.identity {
+        let mut config = match presented(self.identity.as_ref(), self.issued.as_ref(), load)? {
             None => builder.with_no_client_auth(),
-            Some(identity) => {
-                let shown = SingleCertAndKey::from(identity.read(load)?);
-                builder.with_client_cert_resolver(Arc::new(shown))
+            Some(certified) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
             }
         };
         // A resumed session skips verification, so it would accept a server certificate that has expired since.
         config.resumption = Resumption::disabled();
-        Ok(config)
+        Ok(LoadedClientConfig {
+            config: Arc::new(config),
+            verifier,
+        })
     }
+}
+
+/// The client configuration built from the files.
+#[derive(Clone)]
+struct LoadedClientConfig {
+    config: Arc<ClientConfig>,
+    /// `None` unless files decide which servers are trusted.
+    verifier: Option<Arc<dyn ServerCertVerifier>>,
 }
 
 /// The contents of the files that configure a TLS client. An empty field is unset.
@@ -113,18 +136,20 @@ impl ClientPem<'_> {
         let files = ClientFiles {
             ca: (!self.ca.is_empty()).then(|| ca.to_owned()),
             revoked: None,
+            issued: None,
             identity: has_identity.then(|| Identity {
                 cert: cert.to_owned(),
                 key: key.to_owned(),
             }),
         };
-        files.config_from(&|name: &Path| {
+        let loaded = files.config_from(&|name: &Path| {
             Ok(match name {
                 _ if name == ca => self.ca.to_vec(),
                 _ if name == cert => self.certificate.to_vec(),
                 _ => self.key.to_vec(),
             })
-        })
+        });
+        Ok(Arc::unwrap_or_clone(loaded?.config))
     }
 }
 
@@ -152,7 +177,8 @@ pub fn config_without_roots() -> Result<ClientConfig, Error> {
 
 /// Opens TLS connections.
 pub struct Connector {
-    config: Reloading<ClientConfig>,
+    config: Reloading<LoadedClientConfig>,
+    sessions: Sessions,
 }
 
 impl std::fmt::Debug for Connector {
@@ -164,16 +190,20 @@ impl std::fmt::Debug for Connector {
 impl Connector {
     /// Loads the files. An error names the invalid file. `protocols` lists the ALPN protocols to offer.
     pub fn open(files: ClientFiles, protocols: Vec<Vec<u8>>) -> Result<Connector, Error> {
-        let identity = files.identity.clone().map(|one| [one.cert, one.key]);
-        let all = identity.into_iter().flatten();
-        let all = all.chain(files.ca.clone()).chain(files.revoked.clone());
+        let mut paths = presented_files(files.identity.as_ref(), files.issued.as_ref());
+        paths.extend(files.trust().into_iter().flat_map(TrustFiles::paths));
+        paths.dedup();
+        let issued = files.issued.clone();
         let make = move |load: FileLoader<'_>| {
-            let mut config = files.config_from(load)?;
-            config.alpn_protocols.clone_from(&protocols);
-            Ok(config)
+            let mut loaded = files.config_from(load)?;
+            Arc::make_mut(&mut loaded.config)
+                .alpn_protocols
+                .clone_from(&protocols);
+            Ok(loaded)
         };
         Ok(Connector {
-            config: Reloading::new(all.collect(), Box::new(make))?,
+            config: Reloading::new(paths, Box::new(make))?.renewing(issued.as_ref()),
+            sessions: Sessions::default(),
         })
     }
 
@@ -189,8 +219,13 @@ impl Connector {
 
     fn unchanging(mut config: ClientConfig, protocols: Vec<Vec<u8>>) -> Result<Connector, Error> {
         config.alpn_protocols = protocols;
+        let loaded = LoadedClientConfig {
+            config: Arc::new(config),
+            verifier: None,
+        };
         Ok(Connector {
-            config: Reloading::new(Vec::new(), Box::new(move |_| Ok(config.clone())))?,
+            config: Reloading::new(Vec::new(), Box::new(move |_| Ok(loaded.clone())))?,
+            sessions: Sessions::default(),
         })
     }
 
@@ -211,19 +246,53 @@ impl Connector {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let host = authority
-            .rsplit_once(':')
-            .map_or(authority, |(host, _)| host);
-        let host = host
-            .trim_start_matches('[')
-            .trim_end_matches(']')
-            .to_owned();
-        let name = ServerName::try_from(host).map_err(|_| {
-            io::Error::other(format!(
-                "`{authority}` does not begin with a host name or an IP address"
-            ))
-        })?;
-        let connector: TlsConnector = self.config.get().into();
-        connector.connect(name, stream).await
+        let connector = TlsConnector::from(self.config.get().config.clone());
+        connector.connect(server_name(authority)?, stream).await
     }
+
+    /// Like [`connect`](Self::connect), for a connection that [`enforce_revocations`](Self::enforce_revocations) can close.
+    pub async fn connect_revocable<S>(
+        &self,
+        authority: &str,
+        stream: S,
+    ) -> io::Result<Revocable<tokio_rustls::TlsStream<S>>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let (_, version) = self.config.versioned();
+        let stream = self.connect(authority, stream).await?.into();
+        Ok(self
+            .sessions
+            .register(stream, Some(server_name(authority)?), version))
+    }
+
+    /// Closes each revocable connection whose certificate the files no longer trust. Never completes.
+    pub async fn enforce_revocations(&self) {
+        let verify = |loaded: &LoadedClientConfig, session: &Session| {
+            let (Some(verifier), Some(name)) = (&loaded.verifier, &session.server_name) else {
+                return Ok(());
+            };
+            verifier
+                .verify_server_cert(
+                    &session.leaf,
+                    &session.intermediates,
+                    name,
+                    &[],
+                    session.started_at,
+                )
+                .map(drop)
+        };
+        self.sessions.enforce(&self.config, verify).await;
+    }
+}
+
+fn server_name(authority: &str) -> io::Result<ServerName<'static>> {
+    let host = authority
+        .rsplit_once(':')
+        .map_or(authority, |(host, _)| host);
+    ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|_| {
+        io::Error::other(format!(
+            "`{authority}` does not begin with a host name or an IP address"
+        ))
+    })
 }

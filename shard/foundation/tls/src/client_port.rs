@@ -1,6 +1,7 @@
 //! Accepts plaintext or TLS connections on the client port.
 
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -9,45 +10,74 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
-use crate::Acceptor;
 use crate::certificate::common_name;
+use crate::{Acceptor, Revocable};
 
-/// The first byte of a TLS handshake record. No HTTP request begins with it.
+/// The first byte of a TLS handshake record. No request of HTTP or ZooKeeper begins with it.
 const HANDSHAKE: u8 = 0x16;
 /// The complete response to a plaintext HTTP request on a TLS port, after which the connection is closed.
 const TLS_REQUIRED_RESPONSE: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 41\r\n\
     connection: close\r\n\r\nthis port speaks TLS: use an https:// URL";
 
-/// Accepts client connections, either in plaintext or over TLS.
-#[derive(Debug, Clone, Default)]
-pub struct ClientAcceptor(Option<Arc<Acceptor>>);
+/// Whether the client at an address may use plaintext on a TLS port.
+type PlaintextRule = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
+
+/// Accepts client connections, either in plaintext or over TLS. The default accepts only plaintext.
+#[derive(Clone, Default)]
+pub struct ClientAcceptor {
+    tls: Option<Arc<Acceptor>>,
+    plaintext: Option<PlaintextRule>,
+}
+
+impl std::fmt::Debug for ClientAcceptor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClientAcceptor").finish_non_exhaustive()
+    }
+}
 
 impl ClientAcceptor {
     /// Creates an acceptor that allows only TLS.
     pub fn tls(acceptor: Acceptor) -> ClientAcceptor {
-        ClientAcceptor(Some(Arc::new(acceptor)))
+        ClientAcceptor {
+            tls: Some(Arc::new(acceptor)),
+            plaintext: None,
+        }
+    }
+
+    /// Also allows plaintext from the addresses for which `rule` is true.
+    #[must_use]
+    pub fn allow_plaintext(
+        mut self,
+        rule: impl Fn(IpAddr) -> bool + Send + Sync + 'static,
+    ) -> ClientAcceptor {
+        self.plaintext = Some(Arc::new(rule));
+        self
     }
 
     /// Returns the TLS acceptor, if TLS is enabled.
     pub fn acceptor(&self) -> Option<&Arc<Acceptor>> {
-        self.0.as_ref()
+        self.tls.as_ref()
     }
 
     /// Accepts a connection, and logs the reason if its handshake fails. The caller must apply a timeout.
     pub async fn enter(&self, stream: TcpStream) -> io::Result<Stream> {
-        let Some(acceptor) = &self.0 else {
+        let Some(acceptor) = &self.tls else {
             return Ok(Stream::Plain(stream));
         };
         let from = stream.peer_addr().ok();
         let port = stream.local_addr().ok().map(|address| address.port());
-        let accepted = ClientAcceptor::handshake(acceptor, stream).await;
+        let accepted = self.handshake(acceptor, stream).await;
         accepted.inspect_err(|error| acceptor.log_refusal("client", from, port, error))
     }
 
-    async fn handshake(acceptor: &Acceptor, mut stream: TcpStream) -> io::Result<Stream> {
+    async fn handshake(&self, acceptor: &Acceptor, mut stream: TcpStream) -> io::Result<Stream> {
         let mut first = [0];
         if stream.peek(&mut first).await? > 0 && first[0] != HANDSHAKE {
+            let from = stream.peer_addr()?.ip().to_canonical();
+            if self.plaintext.as_ref().is_some_and(|rule| rule(from)) {
+                return Ok(Stream::Plain(stream));
+            }
             stream.write_all(TLS_REQUIRED_RESPONSE).await?;
             stream.shutdown().await?;
             return Err(io::Error::new(
@@ -56,7 +86,7 @@ impl ClientAcceptor {
             ));
         }
         let stream = acceptor.accept(stream).await?;
-        Ok(Stream::Tls(Box::new(stream.into())))
+        Ok(Stream::Tls(Box::new(stream)))
     }
 }
 
@@ -66,7 +96,7 @@ pub enum Stream {
     /// A plaintext connection.
     Plain(TcpStream),
     /// A TLS connection.
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<Revocable<TlsStream<TcpStream>>>),
 }
 
 impl Stream {

@@ -10,8 +10,8 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 
-use crate::certificate;
 use crate::explain::certificate_fault;
+use crate::{Issued, certificate};
 
 /// An invalid file, or files that do not match each other.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -31,6 +31,50 @@ impl Error {
             false => Error(format!("{name}: {why}")),
         }
     }
+}
+
+impl From<rcgen::Error> for Error {
+    fn from(error: rcgen::Error) -> Error {
+        // The text of a PEM error can quote a key.
+        if let rcgen::Error::PemError(_) = error {
+            return Error("a certificate or a key is not valid PEM".to_owned());
+        }
+        Error(error.to_string())
+    }
+}
+
+/// Whether two CA files have a certificate in common. A file that cannot be read twice, or at all, counts by its name.
+pub fn share_a_certificate(one: &Path, other: &Path) -> bool {
+    let read = |file: &Path| {
+        let certs = file.is_file().then(|| certificates(file, &from_disk));
+        certs.and_then(Result::ok).unwrap_or_default()
+    };
+    let others = read(other);
+    one == other || read(one).iter().any(|cert| others.contains(cert))
+}
+
+/// Returns the operator's certificate, or else one from the secret file.
+pub(crate) fn presented(
+    identity: Option<&Identity>,
+    issued: Option<&Issued>,
+    load: FileLoader<'_>,
+) -> Result<Option<CertifiedKey>, Error> {
+    match (identity, issued) {
+        (Some(identity), _) => identity.read(load).map(Some),
+        (None, Some(issued)) => issued.issue(load).map(Some),
+        (None, None) => Ok(None),
+    }
+}
+
+/// Returns the files on which the result of [`presented`] depends.
+pub(crate) fn presented_files(
+    identity: Option<&Identity>,
+    issued: Option<&Issued>,
+) -> Vec<PathBuf> {
+    let own = identity.into_iter().flat_map(|own| [&own.cert, &own.key]);
+    own.chain(issued.map(|issued| &issued.secret))
+        .cloned()
+        .collect()
 }
 
 /// A certificate and its key.

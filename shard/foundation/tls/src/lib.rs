@@ -5,8 +5,8 @@
 //!    └─────▶ Connector ─▶ clients, and connections between nodes
 //! ```
 //!
-//! An established connection keeps its configuration, and new connections use the current files. If a reload fails, the
-//! error is logged and the previous configuration stays in use.
+//! New connections use the current files, and a node closes the connections whose certificates those files no longer trust. If a
+//! reload fails, the error is logged and the previous configuration stays in use. A [`Secret`] can replace all other files.
 
 mod certificate;
 mod client;
@@ -17,7 +17,9 @@ mod log_budget;
 mod reload;
 mod renewal;
 mod revocation;
+mod secret;
 mod server;
+mod sessions;
 mod stagger;
 mod subject;
 #[cfg(test)]
@@ -29,8 +31,10 @@ pub use certificate::{is_ca, names_issuer};
 pub use client::{ClientFiles, ClientPem, Connector, PemSection, config_without_roots};
 pub use client_port::{ClientAcceptor, Stream};
 pub use explain::{explain, root_cause};
-pub use files::{Error, Identity};
+pub use files::{Error, Identity, share_a_certificate};
 pub use log_budget::LogBudget;
 pub use reload::{on_reload_failure, request_reload};
+pub use secret::{Holder, InitialNode, Issued, PemCredentials, Secret, SecretStatus};
 pub use server::{Acceptor, ServerFiles, Version};
+pub use sessions::Revocable;
 pub use stagger::connect_any;

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::Error;
 use crate::files::{FileLoader, from_disk};
+use crate::secret::RENEWAL_INTERVAL;
+use crate::{Error, Issued};
 
 /// The minimum interval between checks of the files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,6 +39,8 @@ pub(crate) struct Reloading<T> {
     files: Vec<PathBuf>,
     pipes: Pipes,
     make: Make<T>,
+    /// The age at which the value is rebuilt even from unchanged files.
+    renewal_interval: Duration,
     state: Mutex<State<T>>,
 }
 
@@ -62,6 +65,9 @@ fn is_pipe(file: &Path) -> bool {
 
 struct State<T> {
     made: Arc<T>,
+    made_at: Instant,
+    /// The number of successful reloads, without renewals.
+    version: u64,
     of: Vec<Stamp>,
     /// Whether the last reload failed. A repair, such as a change of permissions, need not change the stamps.
     has_failed: bool,
@@ -79,6 +85,8 @@ impl<T> Reloading<T> {
         let state = State {
             requests: RELOAD_REQUESTS.load(Ordering::Relaxed),
             made: Arc::new(make(&|file| pipes.load(file))?),
+            made_at: Instant::now(),
+            version: 0,
             of,
             has_failed: false,
             checked_at: Instant::now(),
@@ -87,12 +95,24 @@ impl<T> Reloading<T> {
             files,
             pipes,
             make,
+            renewal_interval: Duration::MAX,
             state: Mutex::new(state),
         })
     }
 
+    /// Rebuilds the value regularly if it contains an issued certificate.
+    pub(crate) fn renewing(mut self, issued: Option<&Issued>) -> Reloading<T> {
+        self.renewal_interval = issued.map_or(Duration::MAX, |_| RENEWAL_INTERVAL);
+        self
+    }
+
     /// Returns the current value, which may lag the files by one check interval.
     pub(crate) fn get(&self) -> Arc<T> {
+        self.versioned().0
+    }
+
+    /// Like [`get`](Self::get), with a number that rises at each reload.
+    pub(crate) fn versioned(&self) -> (Arc<T>, u64) {
         let mut state = self.state.lock().expect("the mutex is not poisoned");
         let requests = RELOAD_REQUESTS.load(Ordering::Relaxed);
         let is_requested = std::mem::replace(&mut state.requests, requests) != requests;
@@ -100,14 +120,18 @@ impl<T> Reloading<T> {
             state.checked_at = Instant::now();
             let now = stamps(&self.files);
             let has_changed = (is_requested && !self.files.is_empty()) || now != state.of;
-            if has_changed || state.has_failed {
+            let is_reload = has_changed || state.has_failed;
+            if is_reload || state.made_at.elapsed() >= self.renewal_interval {
                 state.of = now;
                 let made = (self.make)(&|file| self.pipes.load(file));
                 state.has_failed = made.is_err();
                 match made {
                     Ok(made) => {
-                        tracing::info!(files = ?self.files, "certificates reloaded");
-                        state.made = Arc::new(made);
+                        (state.made, state.made_at) = (Arc::new(made), Instant::now());
+                        if is_reload {
+                            tracing::info!(files = ?self.files, "certificates reloaded");
+                            state.version += 1;
+                        }
                     }
                     // Only one of the files may have been replaced so far.
                     Err(error) => {
@@ -121,7 +145,7 @@ impl<T> Reloading<T> {
                 }
             }
         }
-        state.made.clone()
+        (state.made.clone(), state.version)
     }
 }
 

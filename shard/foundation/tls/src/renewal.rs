@@ -10,7 +10,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
 use crate::client::{builder, system_roots};
-use crate::files::FileLoader;
+use crate::files::{FileLoader, presented, presented_files};
 use crate::reload::Reloading;
 use crate::{ClientFiles, Error, verifier};
 
@@ -18,29 +18,28 @@ impl ClientFiles {
     /// Like [`config`](Self::config), but each handshake uses the latest valid CA file, and the latest certificate that
     /// matches its key.
     pub fn reloading_config(&self) -> Result<ClientConfig, Error> {
-        let builder = match self.ca.clone() {
+        let builder = match self.trust() {
             None => builder()?.with_root_certificates(system_roots()),
-            Some(ca) => {
-                let crl = self
-                    .revoked
-                    .clone()
-                    .map(|it| std::path::absolute(&it).unwrap_or(it));
-                let files = Vec::from_iter([ca.clone()].into_iter().chain(crl.clone()));
-                let trust = reloading(&files, move |load| {
-                    verifier::of_servers(&ca, crl.as_deref(), load)
+            Some(trust) => {
+                let files = self.clone();
+                let trust = reloading(&trust.paths(), move |load| {
+                    verifier::of_servers(files.trust().expect("a file has a CA"), load)
                 })?;
                 builder()?
                     .dangerous()
                     .with_custom_certificate_verifier(Arc::new(trust))
             }
         };
-        let mut config = match self.identity.clone() {
-            None => builder.with_no_client_auth(),
-            Some(identity) => {
-                let files = [identity.cert.clone(), identity.key.clone()];
-                let pair = reloading(&files, move |load| identity.read(load))?;
-                builder.with_client_cert_resolver(Arc::new(pair))
-            }
+        let paths = presented_files(self.identity.as_ref(), self.issued.as_ref());
+        let mut config = if paths.is_empty() {
+            builder.with_no_client_auth()
+        } else {
+            let files = self.clone();
+            let pair = reloading(&paths, move |load| {
+                let certified = presented(files.identity.as_ref(), files.issued.as_ref(), load)?;
+                Ok(certified.expect("a file has a certificate"))
+            })?;
+            builder.with_client_cert_resolver(Arc::new(pair.renewing(self.issued.as_ref())))
         };
         // A resumed session would skip both files.
         config.resumption = Resumption::disabled();

@@ -1,4 +1,5 @@
 mod renewal;
+mod secret;
 mod verification;
 
 use std::fs;
@@ -85,7 +86,9 @@ impl TestCa {
 
     fn server(&self, identity: Identity) -> ServerFiles {
         ServerFiles {
-            identity,
+            identity: Some(identity),
+            issued: None,
+            is_for_peers: false,
             client_ca: None,
             revoked: None,
             client_names: Vec::new(),
@@ -99,6 +102,7 @@ impl TestCa {
             ca: Some(self.path("ca")),
             revoked: None,
             identity,
+            issued: None,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Certificate verification: that of rustls, with revocation of the whole chain and support for self-signed certificates.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -13,13 +13,46 @@ use rustls::{
 };
 use x509_parser::prelude::{ExtendedKeyUsage, FromDer as _, X509Certificate};
 
-use crate::Error;
 use crate::files::{FileLoader, certificates, provider};
 use crate::revocation::Revoked;
+use crate::{Error, Holder, Issued};
 
 const INVALID_CA: &str = "the file contains a certificate that is not valid X.509";
 
-/// The contents of a CA file and its CRL file.
+/// The files that decide which certificates are trusted. The CAs of both sources apply.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TrustFiles<'a> {
+    ca: Option<&'a Path>,
+    crl: Option<&'a Path>,
+    issued: Option<&'a Issued>,
+    /// The file that errors name.
+    name: &'a Path,
+}
+
+impl<'a> TrustFiles<'a> {
+    /// Returns `None` if no file has a CA.
+    pub(crate) fn new(
+        ca: Option<&'a Path>,
+        crl: Option<&'a Path>,
+        issued: Option<&'a Issued>,
+    ) -> Option<TrustFiles<'a>> {
+        let name = ca.or(issued.map(|issued| issued.secret.as_path()))?;
+        Some(TrustFiles {
+            ca,
+            crl,
+            issued,
+            name,
+        })
+    }
+
+    pub(crate) fn paths(self) -> Vec<PathBuf> {
+        let secret = self.issued.map(|issued| issued.secret.as_path());
+        let paths = [self.ca, self.crl, secret].into_iter().flatten();
+        paths.map(Path::to_owned).collect()
+    }
+}
+
+/// The contents of [`TrustFiles`].
 #[derive(Debug)]
 struct Trust {
     /// The certificates of the CA file that are not revoked.
@@ -29,19 +62,23 @@ struct Trust {
 
 impl Trust {
     fn read(
-        ca: &Path,
-        crl: Option<&Path>,
+        files: TrustFiles<'_>,
         load: FileLoader<'_>,
     ) -> Result<(Trust, Arc<RootCertStore>), Error> {
-        let all = certificates(ca, load)?;
-        let revoked = crl.map(|file| Revoked::read(file, load));
+        let own = files.ca.map(|ca| certificates(ca, load)).transpose()?;
+        let issued = files
+            .issued
+            .map(|issued| issued.anchors(load))
+            .transpose()?;
+        let all: Vec<_> = own.into_iter().chain(issued).flatten().collect();
+        let revoked = files.crl.map(|file| Revoked::read(file, load));
         let revoked = revoked.transpose()?.unwrap_or_default();
         let store = |certs: &[CertificateDer<'static>]| {
             let mut roots = RootCertStore::empty();
             for cert in certs {
                 roots
                     .add(cert.clone())
-                    .map_err(|_| Error::of(ca, INVALID_CA))?;
+                    .map_err(|_| Error::of(files.name, INVALID_CA))?;
             }
             Ok::<_, Error>(Arc::new(roots))
         };
@@ -101,31 +138,41 @@ struct Verifier<V: ?Sized> {
     inner: Arc<V>,
 }
 
-/// Verifies the certificates of clients.
+/// Verifies the certificates of clients. With only a secret file, the client port also accepts clients without one.
 pub(crate) fn of_clients(
-    ca: &Path,
-    crl: Option<&Path>,
+    files: TrustFiles<'_>,
     load: FileLoader<'_>,
 ) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-    let (trust, roots) = Trust::read(ca, crl, load)?;
-    let inner = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
-    let inner = inner.map_err(|_| Error::of(ca, INVALID_CA))?;
+    let (trust, roots) = Trust::read(files, load)?;
+    let mut builder = WebPkiClientVerifier::builder_with_provider(roots, provider());
+    let is_for_peers = files
+        .issued
+        .is_some_and(|issued| matches!(issued.holder, Holder::Peer(_)));
+    if files.ca.is_none() && !is_for_peers {
+        builder = builder.allow_unauthenticated();
+    }
+    let inner = builder
+        .build()
+        .map_err(|_| Error::of(files.name, INVALID_CA))?;
     Ok(Arc::new(Verifier { trust, inner }))
 }
 
 /// Verifies the certificates of servers.
 pub(crate) fn of_servers(
-    ca: &Path,
-    crl: Option<&Path>,
+    files: TrustFiles<'_>,
     load: FileLoader<'_>,
 ) -> Result<Arc<dyn ServerCertVerifier>, Error> {
-    let (trust, roots) = Trust::read(ca, crl, load)?;
+    let (trust, roots) = Trust::read(files, load)?;
     let inner = WebPkiServerVerifier::builder_with_provider(roots, provider()).build();
-    let inner = inner.map_err(|_| Error::of(ca, INVALID_CA))?;
+    let inner = inner.map_err(|_| Error::of(files.name, INVALID_CA))?;
     Ok(Arc::new(Verifier { trust, inner }))
 }
 
 impl ClientCertVerifier for Verifier<dyn ClientCertVerifier> {
+    fn client_auth_mandatory(&self) -> bool {
+        self.inner.client_auth_mandatory()
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.inner.root_hint_subjects()
     }
