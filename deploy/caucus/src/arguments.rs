@@ -6,11 +6,12 @@
 use std::ffi::OsString;
 
 /// The options that all client commands share.
-const LONG: [&str; 10] = [
+const LONG: [&str; 11] = [
     "--context",
     "--endpoints",
     "--timeout",
     "--output",
+    "--secret",
     "--cacert",
     "--cert",
     "--key",

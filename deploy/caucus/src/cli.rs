@@ -14,9 +14,9 @@ use clap::{CommandFactory as _, Parser, Subcommand};
     about,
     disable_help_subcommand = true,
     after_help = "Client commands accept these options before or after the command name: --endpoints URL,URL (or \
-     CAUCUS_ENDPOINTS) or --context NAME, --timeout DURATION and -o table|json|yaml; --cacert, --cert and --key FILE for \
-     https; and --user NAME:PASSWORD if authentication is enabled:\n  caucus --endpoints \
-     http://10.0.0.1:7400 -o yaml kv list /config/\n\nA DURATION has the form 90s, 1h30m or 7d."
+     CAUCUS_ENDPOINTS) or --context NAME, --timeout DURATION and -o table|json|yaml; and, as \
+     credentials, --secret FILE, or --cacert FILE with --cert and --key FILE or --user NAME:PASSWORD:\n  caucus --secret \
+     cluster.secret -o yaml kv list /config/\n\nA DURATION has the form 90s, 1h30m or 7d."
 )]
 pub(crate) struct Cli {
     /// The command to run.
@@ -41,6 +41,8 @@ fn with_negative_numbers(command: clap::Command) -> clap::Command {
 /// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Write the secret file from which nodes form a secure cluster.
+    Init(caucus_secret::init::Args),
     /// Run a node.
     Server(server::Args),
     /// Run a node that joins an existing cluster through a seed node.
@@ -70,6 +72,11 @@ pub(crate) enum Command {
     Config(Config),
     #[command(flatten)]
     Recipe(recipes::Command),
+    /// Create an application's user and role, and write its certificate or password.
+    Credentials(Box<caucus_secret::credentials::Args>),
+    /// Create, check and rotate the cluster's secret file.
+    #[command(subcommand)]
+    Secret(caucus_secret::secret::Command),
     /// Generate certificates for development and testing.
     Cert(cert::Args),
     /// Benchmark a cluster and report throughput and latency.
@@ -82,9 +89,9 @@ pub(crate) enum Command {
         /// The shell to generate the script for.
         shell: clap_complete::Shell,
     },
-    /// Run a lifecycle hook of the Helm chart.
+    /// Run a lifecycle hook of the Helm chart or the Debian package.
     #[command(subcommand, hide = true)]
-    Hook(caucus_cli::hook::Command),
+    Hook(caucus_hook::Command),
     /// Write the man pages.
     #[command(hide = true)]
     Man {
@@ -162,6 +169,7 @@ mod tests {
             "config pull",
             "config exec",
             "service run",
+            "secret status",
             "bench",
         ];
         assert_eq!(without_view(&Cli::command(), ""), own_layout);

@@ -8,7 +8,7 @@ use clap::Command;
 const GROUPS: [(&str, &str); 8] = [
     ("Keys", "kv watch txn lease compact hold"),
     ("Coordination", "lock elect config service topic"),
-    ("Running nodes", "dev server join rejoin"),
+    ("Running nodes", "dev init server join rejoin"),
     (
         "Monitoring and membership",
         "cluster ready doctor top events node group",
@@ -21,7 +21,7 @@ const GROUPS: [(&str, &str); 8] = [
         "Backup and migration",
         "backup restore recover import follow",
     ),
-    ("Security", "auth user role quota cert"),
+    ("Security", "credentials secret auth user role quota cert"),
     ("Tools", "context bench version completions"),
 ];
 

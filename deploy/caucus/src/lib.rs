@@ -1,6 +1,7 @@
 //! `caucus`: one binary for nodes, operators and users.
 //!
 //! ```text
+//!   init, secret, credentials           the cluster's secret file, and the credentials that it issues
 //!   server, join ── config ── node      a node with the configured roles
 //!   dev ── caucus server × N            a cluster on one machine, one process per node
 //!   doctor ── config, endpoints         diagnoses a node's machine and a cluster
@@ -10,8 +11,8 @@
 //!   version, completions, man           the build, shell completions and man pages
 //! ```
 //!
-//! This crate only parses the command line. The commands are in `caucus-server`, `caucus-cli`, `caucus-doctor`,
-//! `caucus-import`, `caucus-recover` and `caucus-bench`.
+//! This crate only parses the command line. The commands are in `caucus-server`, `caucus-cli`, `caucus-secret`,
+//! `caucus-doctor`, `caucus-hook`, `caucus-import`, `caucus-recover` and `caucus-bench`.
 //!
 //! Data goes to standard output and diagnostics go to standard error. Exit code 2 means that the command line, the
 //! configuration or the machine must be fixed first. Exit code 1 means that the operation failed.
@@ -98,6 +99,7 @@ fn version() -> Result<(), Fatal> {
 
 fn execute(command: Command) -> Result<(), Fatal> {
     match command {
+        Command::Init(args) => caucus_secret::init::run(&args),
         Command::Server(args) => server::run(args, COMMIT),
         Command::Join(args) => server::join(args, COMMIT),
         Command::Rejoin(args) => rejoin::run(args),
@@ -112,11 +114,13 @@ fn execute(command: Command) -> Result<(), Fatal> {
         Command::Config(Config::Server(command)) => server::config(command),
         Command::Config(Config::Recipe(command)) => run::config(*command),
         Command::Recipe(command) => run::recipe(command),
+        Command::Credentials(args) => caucus_secret::credentials::run(*args),
+        Command::Secret(command) => caucus_secret::secret::run(command),
         Command::Cert(args) => cert::run(&args),
         Command::Bench(args) => caucus_bench::run(*args, IS_DEVELOPMENT_BUILD),
         Command::Version => version(),
         Command::Completions { shell } => manual::completions(shell),
-        Command::Hook(command) => caucus_cli::hook::run(command, server::check_environment),
+        Command::Hook(command) => caucus_hook::run(command),
         Command::Man { dir } => manual::pages(&dir),
     }
 }

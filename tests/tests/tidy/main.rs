@@ -117,12 +117,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "access accounts api backup cancellation engine follow history node peer placement planted raft recipes recover ring router shard",
     ),
     ("caucus-process", "backup sdk"),
-    // The server and the client commands do not depend on each other. Only `doctor` needs both.
+    // The server and the client commands do not depend on each other. Only `doctor` and `hook` need both.
     (
         "caucus-cli",
-        "api backup http-types metrics process schema sdk",
+        "api backup http-types metrics process schema sdk tls",
     ),
+    ("caucus-hook", "api cli http-types metrics process server tls"),
     ("caucus-doctor", "cli http-types metrics server"),
+    ("caucus-secret", "cli http-types metrics sdk tls"),
     ("caucus-bench", "cli etcd-wire sdk tls zookeeper-wire"),
     (
         "caucus-import",
@@ -144,7 +146,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "caucus-apply-tests",
         "accounts api engine placement raft ring state",
     ),
-    ("caucus", "bench cli doctor import planted recover server"),
+    ("caucus", "bench cli doctor hook import planted recover secret server"),
     (
         "caucus-tests",
         "api node-client engine etcd-wire history metrics peer placement power planted raft ring router sdk shard tls zookeeper-wire",

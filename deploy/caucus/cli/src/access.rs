@@ -47,7 +47,7 @@ pub enum UserCommand {
         visible_alias = "add",
         group = ArgGroup::new("password_source").args(["new_password", "new_password_from"]),
         after_help = "Examples:\n  caucus user set ann --roles app,status --new-password-from -   reads a line from \
-     standard input\n  caucus user set kube-apiserver --roles kube                    authenticates with \
+     standard input\n  caucus user set app --new-password-from FILE --keep-old-password 1h\n  caucus user set kube-apiserver --roles kube                    authenticates with \
      a client certificate for that name"
     )]
     Set {
@@ -56,7 +56,7 @@ pub enum UserCommand {
         /// The complete list of the user's roles, separated by commas.
         #[arg(long, value_delimiter = ',', value_name = "ROLE")]
         roles: Option<Vec<String>>,
-        /// The new password. Other users of this machine may see it, so prefer --new-password-from.
+        /// The new password; the current one changes nothing. Other users of this machine may see it, so prefer --new-password-from.
         #[arg(
             long,
             value_name = "PASSWORD",
@@ -71,7 +71,14 @@ pub enum UserCommand {
         /// this option disables SASL for the user.
         #[arg(long, requires = "password_source")]
         sasl: bool,
-        /// Suppress the warning about a colon in the name, as in the common name `system:apiserver`.
+        /// Disable SASL, even if the password is unchanged.
+        #[arg(long, requires = "password_source", conflicts_with = "sasl")]
+        no_sasl: bool,
+        /// Keep the previous password and its tokens valid for this time, at most 30d. Without a new password, another
+        /// duration than before sets the remaining time, and 0 ends it.
+        #[arg(long, value_name = "DURATION", value_parser = crate::times::seconds)]
+        keep_old_password: Option<u64>,
+        /// Allow a colon in the name, as in the common name `system:apiserver`.
         #[arg(long)]
         allow_colon: bool,
     },
@@ -100,28 +107,9 @@ pub enum RoleCommand {
     Set {
         /// The role name.
         name: String,
-        /// A key prefix to grant read permission on; `/app/*` means `/app/`. This option, --write and --readwrite can
-        /// be repeated.
-        #[arg(long, value_name = "PREFIX")]
-        read: Vec<String>,
-        /// A key prefix to grant write permission on.
-        #[arg(long, value_name = "PREFIX")]
-        write: Vec<String>,
-        /// A key prefix to grant read and write permission on.
-        #[arg(long, value_name = "PREFIX")]
-        readwrite: Vec<String>,
-        /// The administrative privilege level. Each level includes the lower ones.
-        #[arg(long, value_enum, default_value = "none")]
-        duty: Duty,
-        /// Grant the privilege to compact history. Without this option or --no-compact, an existing role keeps its setting.
-        #[arg(long)]
-        compact: bool,
-        /// Revoke the privilege to compact history.
-        #[arg(long, conflicts_with = "compact")]
-        no_compact: bool,
-        /// The limits to set.
+        /// The permissions, privileges and limits.
         #[command(flatten)]
-        limits: RoleLimits,
+        options: RoleOptions,
     },
     /// Delete a role and revoke it from all users.
     Delete {
@@ -130,8 +118,35 @@ pub enum RoleCommand {
     },
 }
 
+/// The options that define a role.
+#[derive(Debug, Default, PartialEq, clap::Args)]
+pub struct RoleOptions {
+    /// A key prefix to grant read permission on; `/app/*` means `/app/`. This option, --write and --readwrite can
+    /// be repeated.
+    #[arg(long, value_name = "PREFIX")]
+    read: Vec<String>,
+    /// A key prefix to grant write permission on.
+    #[arg(long, value_name = "PREFIX")]
+    write: Vec<String>,
+    /// A key prefix to grant read and write permission on.
+    #[arg(long, value_name = "PREFIX")]
+    readwrite: Vec<String>,
+    /// The administrative privilege level. Each level includes the lower ones.
+    #[arg(long, value_enum, default_value = "none")]
+    duty: Duty,
+    /// Grant the privilege to compact history. Without this option or --no-compact, an existing role keeps its setting.
+    #[arg(long)]
+    compact: bool,
+    /// Revoke the privilege to compact history.
+    #[arg(long, conflicts_with = "compact")]
+    no_compact: bool,
+    /// The limits to set.
+    #[command(flatten)]
+    limits: RoleLimits,
+}
+
 /// The per-node limits for each user with the role. An omitted limit means unlimited, unless noted.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, PartialEq, clap::Args)]
 pub struct RoleLimits {
     /// The maximum number of requests per second, per user and node.
     #[arg(long, value_name = "COUNT")]
@@ -186,9 +201,10 @@ pub enum QuotaCommand {
 }
 
 /// The administrative privilege level that [`RoleCommand::Set`] assigns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum Duty {
     /// No administrative privileges.
+    #[default]
     None,
     /// View the cluster's status.
     Status,
@@ -222,14 +238,16 @@ pub(crate) async fn user(Targeted(command, target): Targeted<UserCommand>) -> Re
             new_password,
             new_password_from,
             sasl,
+            no_sasl,
+            keep_old_password,
             allow_colon,
         } => {
             if name.contains(':') && !allow_colon {
-                // The warning omits the name, which may be etcdctl's `NAME:PASSWORD`.
-                notice!(
-                    "warning: the text after the colon is part of the user name; if it is a password, delete this user \
-                     and set a new password with --new-password-from; --allow-colon suppresses this warning"
-                );
+                // The error omits the name, which may be etcdctl's `NAME:PASSWORD`.
+                return Err(Fatal::setup(
+                    "the user name contains a colon: pass a password with --new-password-from, or add --allow-colon if \
+                     the colon is part of the name",
+                ));
             }
             let password = match new_password_from {
                 Some(file) => Some(first_line(&file)?),
@@ -241,7 +259,8 @@ pub(crate) async fn user(Targeted(command, target): Targeted<UserCommand>) -> Re
             });
             let user = UserSet {
                 password,
-                sasl: sasl.then_some(true),
+                sasl: (sasl || no_sasl).then_some(sasl),
+                keep_old_password_s: keep_old_password,
                 roles,
             };
             return target.change(put(path(&name), body(&user))).await;
@@ -258,30 +277,28 @@ pub(crate) async fn role(Targeted(command, target): Targeted<RoleCommand>) -> Re
         }
         RoleCommand::Get { name } => get(path(&name)),
         RoleCommand::Delete { name } => delete(path(&name)),
-        RoleCommand::Set {
-            name,
-            read,
-            write,
-            readwrite,
-            duty,
-            compact,
-            no_compact,
-            limits,
-        } => {
-            let permissions = permissions(RequestedAccess::Read, read)
-                .chain(permissions(RequestedAccess::Write, write))
-                .chain(permissions(RequestedAccess::Readwrite, readwrite));
-            let privileges = Vec::from_iter(compact.then_some(RequestedPrivilege::Compact));
-            let role = RoleSet {
-                permissions: permissions.collect(),
-                duty: duty.requested(),
-                limits: Some(limits.requested()),
-                privileges: (compact || no_compact).then_some(privileges),
-            };
+        RoleCommand::Set { name, options } => {
+            let role = options.requested();
             return target.change(put(path(&name), body(&role))).await;
         }
     };
     target.print(&request).await
+}
+
+impl RoleOptions {
+    /// Returns the body of the request that sets the role.
+    pub fn requested(self) -> RoleSet {
+        let permissions = permissions(RequestedAccess::Read, self.read)
+            .chain(permissions(RequestedAccess::Write, self.write))
+            .chain(permissions(RequestedAccess::Readwrite, self.readwrite));
+        let privileges = Vec::from_iter(self.compact.then_some(RequestedPrivilege::Compact));
+        RoleSet {
+            permissions: permissions.collect(),
+            duty: self.duty.requested(),
+            limits: Some(self.limits.requested()),
+            privileges: (self.compact || self.no_compact).then_some(privileges),
+        }
+    }
 }
 
 fn permissions(
@@ -357,7 +374,7 @@ async fn print_list<T: DeserializeOwned>(
 }
 
 /// Reads a password from the first line of a file, without the line ending.
-pub(crate) fn first_line(file: &str) -> Result<String, Fatal> {
+pub fn first_line(file: &str) -> Result<String, Fatal> {
     let text = text::read(Path::new(file))?;
     let line = text.split(['\r', '\n']).next().unwrap_or_default();
     if line.trim() != line {

@@ -13,8 +13,8 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 pub use self::sign_in::SignIn;
-pub use self::tls::{SourceTlsArgs, TlsArgs};
-pub(crate) use self::tls::{client_files, expand_home, tls_file};
+pub use self::tls::{SourceTlsArgs, TlsArgs, secret_endpoints, tls_file};
+pub(crate) use self::tls::{expand_home, read_secret};
 use crate::context::ContextSelection;
 use crate::fatal::Fatal;
 use crate::terminal::escape_line;
@@ -32,13 +32,14 @@ struct ConnectionArgs {
     #[command(flatten)]
     context: ContextSelection,
 
-    /// Comma-separated node URLs, `http://HOST:PORT`. The command fails over if a node is down or frozen.
+    /// Comma-separated node URLs, `[SCHEME://]HOST:PORT`. TLS options require https, and imply it. The command fails over if
+    /// a node is down or frozen.
     #[arg(
         long,
         env = variable("CAUCUS_ENDPOINTS"),
         hide_env_values = true,
         value_delimiter = ',',
-        default_value = "http://127.0.0.1:7400",
+        default_value = "127.0.0.1:7400",
         value_name = "URL"
     )]
     endpoints: Vec<String>,
@@ -145,8 +146,8 @@ impl Cluster {
     }
 }
 
-/// Returns the endpoints without credentials. With TLS files, an endpoint without a scheme tries TLS first.
-pub(crate) fn connect(
+/// Returns the endpoints without credentials. TLS files require TLS.
+pub fn connect(
     bases: &[String],
     timeout: Duration,
     files: &ClientFiles,

@@ -1,13 +1,13 @@
 //! `caucus context`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::file::{ContextFile, SavedContext};
 use crate::access::first_line;
-use crate::endpoints::{client_files, connect, listed, tls_file};
+use crate::endpoints::{TlsArgs, connect, listed, read_secret, secret_endpoints, tls_file};
 use crate::fatal::Fatal;
 use crate::output::{OutputFormat, print_bytes};
 use crate::secrets::redact;
@@ -46,6 +46,7 @@ pub enum Command {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
+  caucus context set admin --secret cluster.secret
   caucus context set prod --endpoints https://10.0.0.1:7400 --cacert ca.crt --user ops --password-from -
   caucus context use prod
   caucus --context prod node list")]
@@ -53,9 +54,17 @@ pub struct SetContextArgs {
     /// The context name.
     #[arg(value_parser = valid_name)]
     name: String,
-    /// Comma-separated node URLs.
-    #[arg(long, required = true, value_delimiter = ',', value_name = "URL")]
+    /// Comma-separated node URLs [default: the initial nodes of --secret].
+    #[arg(
+        long,
+        required_unless_present = "secret",
+        value_delimiter = ',',
+        value_name = "URL"
+    )]
     endpoints: Vec<String>,
+    /// The cluster's secret file. Without --user or --cert, commands act as root.
+    #[arg(long, value_name = "FILE", value_parser = tls_file())]
+    secret: Option<PathBuf>,
     /// For https: the CA certificates that verify the nodes.
     #[arg(long, value_name = "FILE", value_parser = tls_file())]
     cacert: Option<PathBuf>,
@@ -73,7 +82,8 @@ pub struct SetContextArgs {
     password_from: Option<String>,
 }
 
-fn valid_name(name: &str) -> Result<String, String> {
+/// Parses the name of a context.
+pub fn valid_name(name: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
     match (1..=NAME_BYTES_MAX).contains(&name.len()) && name.chars().all(is_allowed) {
         true => Ok(name.to_owned()),
@@ -86,8 +96,17 @@ fn valid_name(name: &str) -> Result<String, String> {
 impl SetContextArgs {
     /// Validates the settings without contacting the cluster.
     fn context(&self) -> Result<SavedContext, Fatal> {
-        let files = client_files([&self.cacert, &self.cert, &self.key]);
-        if connect(&self.endpoints, Duration::ZERO, &files)?
+        let tls = TlsArgs {
+            secret: self.secret.clone(),
+            tls_ca: self.cacert.clone(),
+            tls_cert: self.cert.clone(),
+            tls_key: self.key.clone(),
+        };
+        let endpoints = match &self.secret {
+            Some(file) if self.endpoints.is_empty() => secret_endpoints(&read_secret(file)?),
+            _ => listed(&self.endpoints),
+        };
+        if connect(&endpoints, Duration::ZERO, &tls.files())?
             .url_credentials()
             .is_some()
         {
@@ -111,10 +130,11 @@ impl SetContextArgs {
             (inline, None) => inline,
         };
         Ok(SavedContext {
-            endpoints: listed(&self.endpoints),
-            cacert: self.cacert.as_ref().map(absolute).transpose()?,
-            cert: self.cert.as_ref().map(absolute).transpose()?,
-            key: self.key.as_ref().map(absolute).transpose()?,
+            endpoints,
+            secret: self.secret.as_deref().map(absolute).transpose()?,
+            cacert: self.cacert.as_deref().map(absolute).transpose()?,
+            cert: self.cert.as_deref().map(absolute).transpose()?,
+            key: self.key.as_deref().map(absolute).transpose()?,
             user,
             password,
         })
@@ -122,9 +142,34 @@ impl SetContextArgs {
 }
 
 /// Returns the absolute path of an existing file. Symbolic links are kept, because certificate rotation may retarget them.
-fn absolute(file: &PathBuf) -> Result<PathBuf, Fatal> {
+fn absolute(file: &Path) -> Result<PathBuf, Fatal> {
     let path = std::fs::metadata(file).and_then(|_| std::path::absolute(file));
     path.map_err(|error| Fatal::setup(format!("{}: {error}", file.display())))
+}
+
+/// Saves and selects the context of a new cluster, and returns its name, which has a number if `name` is another cluster's.
+pub fn add_and_select(name: &str, endpoints: Vec<String>, secret: &Path) -> Result<String, Fatal> {
+    let secret = Some(absolute(secret)?);
+    let mut free = name.to_owned();
+    ContextFile::update(|file| {
+        let mut number = 1;
+        let is_other =
+            |saved: &SavedContext| saved.secret != secret || saved.endpoints != endpoints;
+        while file.contexts.get(&free).is_some_and(is_other) {
+            number += 1;
+            free = format!("{name}-{number}");
+        }
+        let context = SavedContext {
+            endpoints,
+            secret,
+            ..SavedContext::default()
+        };
+        file.contexts.insert(free.clone(), context);
+        file.current = Some(free.clone());
+        Ok(())
+    })?;
+    warn_of_override();
+    Ok(free)
 }
 
 /// Runs `caucus context`.
@@ -183,7 +228,7 @@ fn select(name: Option<&str>) -> Result<(), Fatal> {
 
 fn warn_of_override() {
     let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    if let Some(name) = ["CAUCUS_ENDPOINTS", "CAUCUS_CONTEXT"]
+    if let Some(name) = ["CAUCUS_ENDPOINTS", "CAUCUS_SECRET", "CAUCUS_CONTEXT"]
         .into_iter()
         .find(is_set)
     {
@@ -201,6 +246,8 @@ pub(crate) struct ListedContext {
     has_password: bool,
     key: Option<PathBuf>,
     pub(crate) name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secret: Option<PathBuf>,
     pub(crate) user: Option<String>,
 }
 
@@ -215,6 +262,7 @@ fn listing(file: &ContextFile) -> Vec<ListedContext> {
             has_password: context.password.is_some(),
             key: context.key.clone(),
             name: name.clone(),
+            secret: context.secret.clone(),
             user: user.map(str::to_owned),
         }
     });

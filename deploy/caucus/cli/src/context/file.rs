@@ -30,10 +30,11 @@ pub(super) struct ContextFile {
 }
 
 /// The connection settings of one cluster.
-#[derive(Deserialize, Serialize)]
+#[derive(Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SavedContext {
     pub(super) endpoints: Vec<String>,
+    pub(super) secret: Option<PathBuf>,
     pub(super) cacert: Option<PathBuf>,
     pub(super) cert: Option<PathBuf>,
     pub(super) key: Option<PathBuf>,
@@ -85,7 +86,7 @@ fn fault(text: &str, error: &toml::de::Error) -> String {
     let Err(syntax) = toml::de::DeTable::parse(text) else {
         return format!(
             "line {line} is invalid: a context is a TOML table with the list `endpoints` and the optional strings \
-             `cacert`, `cert`, `key`, `user` and `password`"
+             `secret`, `cacert`, `cert`, `key`, `user` and `password`"
         );
     };
     let hint = text::lookalike(text, line).map_or(String::new(), |it| format!("; {it}"));
@@ -205,7 +206,7 @@ mod tests {
             let message = fault(&text, &error);
             assert!(message.starts_with("line 2 "), "{message}");
             assert!(
-                message.contains(cause) && !message.contains("secret"),
+                message.contains(cause) && !message.replace("`secret`", "").contains("secret"),
                 "{message}"
             );
         }

@@ -6,5 +6,5 @@ mod file;
 mod selection;
 
 pub(crate) use command::ListedContext;
-pub use command::{Command, run};
+pub use command::{Command, add_and_select, run, valid_name};
 pub use selection::ContextSelection;

@@ -4,7 +4,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
 use super::file::{ContextFile, resolved, warn_if_unreadable};
-use crate::endpoints::{Cluster, variable};
+use crate::endpoints::{Cluster, read_secret, secret_endpoints, variable};
 use crate::fatal::Fatal;
 
 /// The option `--context`, and the sources of the options that compete with it.
@@ -21,13 +21,19 @@ impl ContextSelection {
 
     /// Whether the command line has an option.
     pub(crate) fn has_option(&self, id: &str) -> bool {
-        self.matches.value_source(id) == Some(ValueSource::CommandLine)
+        self.source(id) == Some(ValueSource::CommandLine)
     }
 
-    /// Applies the selected context. A context that does not supply the endpoints supplies nothing, so that its credentials
-    /// never reach another cluster.
+    /// Returns the source of an option's value. The command need not define the option.
+    fn source(&self, id: &str) -> Option<ValueSource> {
+        self.matches.try_contains_id(id).ok()?;
+        self.matches.value_source(id)
+    }
+
+    /// Applies the nodes of a secret file, or else the selected context. A context that does not supply the endpoints supplies
+    /// nothing, so that its credentials never reach another cluster.
     pub fn apply(&self, cluster: &mut Cluster) -> Result<(), Fatal> {
-        match (self.matches.value_source("endpoints"), self.is_explicit()) {
+        match (self.source("endpoints"), self.is_explicit()) {
             (Some(ValueSource::CommandLine), true) => {
                 return Err(Fatal::setup(
                     "--context and --endpoints cannot be combined: a context has its own endpoints",
@@ -35,6 +41,13 @@ impl ContextSelection {
             }
             (Some(ValueSource::CommandLine | ValueSource::EnvVariable), false) => return Ok(()),
             _ => {}
+        }
+        if let Some(file) = cluster.tls.secret.as_ref().filter(|_| !self.is_explicit()) {
+            let endpoints = secret_endpoints(&read_secret(file)?);
+            if !endpoints.is_empty() {
+                cluster.endpoints = endpoints;
+                return Ok(());
+            }
         }
         warn_if_unreadable();
         let file = ContextFile::load()?;
@@ -51,6 +64,11 @@ impl ContextSelection {
         if context.cacert.is_some() && !self.has_option("tls_ca") {
             cluster.tls.tls_ca = context.cacert.as_deref().map(resolved);
         }
+        // --secret replaces the context's credentials. So does the variable, unless --context is given.
+        if self.has_option("secret") || cluster.tls.secret.is_some() && !self.is_explicit() {
+            return Ok(());
+        }
+        cluster.tls.secret = context.secret.as_deref().map(resolved);
         if context.cert.is_some() && !self.has_option("tls_cert") {
             cluster.tls.tls_cert = context.cert.as_deref().map(resolved);
             cluster.tls.tls_key = context.key.as_deref().map(resolved);

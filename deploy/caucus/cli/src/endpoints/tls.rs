@@ -4,14 +4,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 
 use caucus_sdk::{ClientFiles, Identity};
+use caucus_tls::{Holder, Issued, Secret};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
 use super::variable;
 use crate::clock::unix_ms;
+use crate::fatal::Fatal;
 
 /// The certificate and key files for TLS endpoints.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct TlsArgs {
+    /// The cluster's secret file, which has its CA and its default endpoints. Without --user or --cert, act as root.
+    #[arg(long, env = variable("CAUCUS_SECRET"), hide_env_values = true, value_name = "FILE", value_parser = tls_file())]
+    pub secret: Option<PathBuf>,
+
     /// For https: the CA certificates that verify the nodes [default: the system's trust store].
     #[arg(long = "cacert", env = variable("CAUCUS_CACERT"), value_name = "FILE", value_parser = tls_file())]
     pub tls_ca: Option<PathBuf>,
@@ -42,8 +48,23 @@ pub struct TlsArgs {
 impl TlsArgs {
     /// Returns the files in the form that the TLS client takes.
     pub fn files(&self) -> ClientFiles {
-        client_files([&self.tls_ca, &self.tls_cert, &self.tls_key])
+        // A node ignores the certificate of a request that has a password.
+        let holder = Holder::Root;
+        ClientFiles {
+            issued: self.secret.clone().map(|secret| Issued { secret, holder }),
+            ..client_files([&self.tls_ca, &self.tls_cert, &self.tls_key])
+        }
     }
+}
+
+pub(crate) fn read_secret(file: &Path) -> Result<Secret, Fatal> {
+    Secret::read(file).map_err(Fatal::setup)
+}
+
+/// Returns the URLs of a secret file's initial nodes.
+pub fn secret_endpoints(secret: &Secret) -> Vec<String> {
+    let nodes = secret.nodes.iter();
+    Vec::from_iter(nodes.map(|node| format!("https://{}", node.client)))
 }
 
 /// The certificate and key files for the store that `--from` names.
@@ -71,7 +92,7 @@ impl SourceTlsArgs {
 
 /// Builds the client's TLS files from three options: the CA, a certificate and its key. Warns if the certificate is
 /// outside its validity period, because a server's alert does not say on which side.
-pub(crate) fn client_files([ca, cert, key]: [&Option<PathBuf>; 3]) -> ClientFiles {
+fn client_files([ca, cert, key]: [&Option<PathBuf>; 3]) -> ClientFiles {
     static WARNING: Once = Once::new();
     let identity = cert.clone().zip(key.clone());
     let identity = identity.map(|(cert, key)| Identity { cert, key });
@@ -83,11 +104,12 @@ pub(crate) fn client_files([ca, cert, key]: [&Option<PathBuf>; 3]) -> ClientFile
         ca: ca.clone(),
         revoked: None,
         identity,
+        issued: None,
     }
 }
 
 /// Returns the parser of a file name. A shell does not expand `~` after `--cacert=` or within quotes.
-pub(crate) fn tls_file() -> impl TypedValueParser<Value = PathBuf> {
+pub fn tls_file() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(|file| expand_home(&file))
 }
 

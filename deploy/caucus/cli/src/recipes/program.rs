@@ -198,7 +198,7 @@ pub(super) fn exit_with(code: u8) -> Result<(), Fatal> {
     (code == 0).then_some(()).ok_or(Fatal::silent(code))
 }
 
-/// Returns the command for a program and its arguments. Its environment has no password of Caucus.
+/// Returns the command for a program and its arguments. Its environment has no password or secret file of Caucus.
 pub(super) fn command_without_passwords(words: &[OsString]) -> Command {
     let (program, arguments) = words.split_first().expect("clap requires the command");
     let mut command = Command::new(program);
@@ -225,7 +225,7 @@ fn without_password(name: &str, value: &str) -> Option<String> {
     }
     let has_password = match option {
         "USER" | "FROM_USER" => value.contains(':'),
-        "IMPORT_AUTH" => true,
+        "IMPORT_AUTH" | "SECRET" => true,
         _ => option.ends_with("PASSWORD"),
     };
     (!has_password).then(|| value.to_owned())
@@ -249,6 +249,7 @@ mod tests {
     fn a_program_inherits_no_password() {
         for (name, value, inherited) in [
             ("CAUCUS_PASSWORD", "secret", None),
+            ("CAUCUS_SECRET", "cluster.secret", None),
             ("CAUCUS_FROM_PASSWORD", "secret", None),
             ("CAUCUS_USER", "ada:secret", None),
             ("CAUCUS_USER", "ada", Some("ada")),
