@@ -17,10 +17,14 @@ use tokio::time::Instant;
 use super::AuthAction;
 use super::audit::audited;
 use super::passwords::PASSWORD_BYTES_MAX;
+use super::tokens::Token;
 use crate::{Accessor, not_applied, unavailable};
 
 /// The time for which a sign-in waits for the placement group before it uses the cached accounts.
 const REFRESH_WAIT: Duration = Duration::from_millis(500);
+
+const NO_TOKEN_SECRET: &str = "this node requires credentials, but cannot issue tokens until `caucus auth enable`: use a \
+     client certificate or HTTP Basic authentication";
 
 /// The accounts that a caller wants to read.
 #[derive(Debug, Clone, Copy)]
@@ -66,7 +70,7 @@ impl Accessor {
         deadline: Instant,
     ) -> Result<Arc<AuthSnapshot>, Error> {
         let known = self.newest_accounts(deadline).await?;
-        let own = self.principal().name();
+        let own = self.account_name();
         let has = |role: &str| {
             let user = known.accounts().user(own?)?;
             user.roles.iter().find(|has| *has == role)
@@ -112,7 +116,7 @@ impl Accessor {
         change: Change,
         deadline: Instant,
     ) -> Result<u64, AccountChangeError> {
-        self.require(ClusterPrivilege::Admin, deadline).await?;
+        self.confirm(ClusterPrivilege::Admin, deadline).await?;
         // A follower copies everything but the alarms from its source.
         if !matches!(
             change,
@@ -120,6 +124,7 @@ impl Accessor {
         ) {
             self.check_primary()?;
         }
+        self.policy().check_change(&change)?;
         let (did, target) = change.summary();
         let draft = self.draft(did, || target.into());
         let line = self.admit_change(draft, deadline).await?;
@@ -134,8 +139,11 @@ impl Accessor {
         options: ChangeOptions,
         deadline: Instant,
     ) -> Result<(), AccountChangeError> {
-        self.require(ClusterPrivilege::Admin, deadline).await?;
+        self.confirm(ClusterPrivilege::Admin, deadline).await?;
         self.check_primary()?;
+        for change in &changes {
+            self.policy().check_change(change)?;
+        }
         let mut atomic = AtomicChanges {
             changes: Vec::new(),
             options: Some(options),
@@ -155,7 +163,7 @@ impl Accessor {
         done.map(drop)
     }
 
-    async fn change_allowed(
+    pub(crate) async fn change_allowed(
         &self,
         change: Change,
         deadline: Instant,
@@ -206,18 +214,31 @@ impl Accessor {
         password: &str,
         deadline: Instant,
     ) -> Result<Option<(String, u64)>, Error> {
+        let verified = self.verify_password(name, password, deadline).await?;
+        Ok(verified.and_then(|(known, since)| {
+            Token::plain(name, since, self.now_s()).issue(known.accounts())
+        }))
+    }
+
+    /// Returns the version of a valid password, and the accounts that have it. Returns `None` if authentication is disabled.
+    pub(crate) async fn verify_password(
+        &self,
+        name: &str,
+        password: &str,
+        deadline: Instant,
+    ) -> Result<Option<(Arc<AuthSnapshot>, u64)>, Error> {
         let known = self.enforced_accounts(deadline).await?;
         let accounts = known.accounts();
-        if !accounts.is_on() {
+        if !self.policy().is_auth_enabled(accounts) {
             return Ok(None);
         }
+        if !accounts.is_on() {
+            return Err(not_applied(Reason::Invalid(NO_TOKEN_SECRET.to_owned())));
+        }
         let passwords = &self.shared.passwords;
-        let checked = passwords.check(accounts, name, password, Some(deadline));
+        let checked = passwords.check(accounts, (name, password), self.now_s(), Some(deadline));
         let denial = match checked.await {
-            Ok(Some(_)) => match self.token(accounts, name) {
-                Some(token) => return Ok(Some(token)),
-                None => Denial::BadPassword,
-            },
+            Ok(Some(since)) => return Ok(Some((known.clone(), since))),
             Ok(None) => Denial::BadPassword,
             Err(_) => Denial::Crowded,
         };

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use caucus_accounts::Accounts;
 use caucus_node_client::AuthSnapshot;
 use caucus_router::Denial;
 use caucus_sync::{Backoff, Mutex};
@@ -15,7 +14,7 @@ use http::header::{AUTHORIZATION, COOKIE as COOKIES};
 use http::{HeaderMap, HeaderValue};
 use tokio::time::{Instant, sleep};
 
-use super::{CallerIdentity, ConnectionSlot, Principal, tokens};
+use super::{CallerIdentity, ConnectionSlot, Credential, Principal};
 use crate::Accessor;
 
 /// The cookie in which the console stores its token.
@@ -42,6 +41,10 @@ pub struct Peer {
     /// The connection's handle to the connection limits.
     pub slot: ConnectionSlot,
 }
+
+/// A request extension that marks a request over TLS. Only requests whose responses depend on that have it.
+#[derive(Debug, Clone, Copy)]
+pub struct Encrypted;
 
 /// Caches the user of a connection's last request, because the next request almost always has the same one.
 #[derive(Debug, Clone, Default)]
@@ -82,17 +85,33 @@ impl CachedAuth {
     }
 }
 
-enum PresentedCredentials {
+pub(crate) enum PresentedCredentials {
     Token(String),
+    Cookie(String),
     Password(String, String),
 }
 
 impl Accessor {
-    /// Authenticates a request and returns the accessor for its principal. Returns `None` if authentication and the
-    /// audit log are both disabled.
+    /// Whether [`admit`](Self::admit) can return an accessor for the requests of a connection.
+    #[inline]
+    pub fn identifies(&self, peer: &Peer) -> bool {
+        self.identifies_clients()
+            || peer.certificate.is_some()
+            || self.policy().admits_anonymously(peer.address.ip())
+    }
+
+    /// Authenticates a request and returns the accessor for its principal. Returns `None` if the node's anonymous handle
+    /// is sufficient.
     pub async fn admit(&self, headers: &HeaderMap, peer: &Peer) -> Option<Accessor> {
         let from = Some(peer.address);
+        // This also applies while authentication is disabled, so that enabling it ends no stream of these clients.
+        if self.policy().admits_anonymously(peer.address.ip()) && !has_credentials(headers, peer) {
+            return Some(self.acting_as(Principal::AnonymousUser, from));
+        }
         if !self.is_auth_enabled() {
+            if let Some(name) = &peer.certificate {
+                return Some(self.acting_as(Principal::Certified(name.clone()), from));
+            }
             let caller = || self.acting_as(Principal::default(), from);
             return self.is_audited().then(caller);
         }
@@ -157,7 +176,7 @@ impl Accessor {
             return match &peer.certificate {
                 Some(name) if known.accounts().user(name).is_some() => Principal::User {
                     name: name.clone(),
-                    since: None,
+                    credential: None,
                     permissions: None,
                 },
                 Some(name) => Principal::Anonymous(Denial::UnknownCommonName(name.to_string())),
@@ -178,19 +197,27 @@ impl Accessor {
         }
     }
 
-    async fn authenticate(&self, known: &AuthSnapshot, shown: &PresentedCredentials) -> Principal {
+    pub(crate) async fn authenticate(
+        &self,
+        known: &AuthSnapshot,
+        shown: &PresentedCredentials,
+    ) -> Principal {
         let accounts = known.accounts();
         let (name, password) = match shown {
             PresentedCredentials::Token(token) => {
-                return tokens::read(accounts, token, self.now_s());
+                return self.token_principal(accounts, token, false);
+            }
+            PresentedCredentials::Cookie(token) => {
+                return self.token_principal(accounts, token, true);
             }
             PresentedCredentials::Password(name, password) => (name, password),
         };
-        let checked = self.shared.passwords.check(accounts, name, password, None);
+        let passwords = &self.shared.passwords;
+        let checked = passwords.check(accounts, (name, password), self.now_s(), None);
         match checked.await {
             Ok(Some(since)) => Principal::User {
                 name: name.as_str().into(),
-                since: Some(since),
+                credential: Some(Credential::password(since)),
                 permissions: None,
             },
             Ok(None) => Principal::Anonymous(Denial::BadPassword),
@@ -199,17 +226,20 @@ impl Accessor {
     }
 
     /// Returns the wall-clock time in Unix seconds.
-    fn now_s(&self) -> u64 {
+    pub(crate) fn now_s(&self) -> u64 {
         (self.options().unix_ms)() / 1000
-    }
-
-    /// Issues a token for a user and returns it with its expiry.
-    pub(super) fn token(&self, accounts: &Accounts, name: &str) -> Option<(String, u64)> {
-        tokens::issue(accounts, name, self.now_s())
     }
 }
 
-fn shown(headers: &HeaderMap) -> Option<PresentedCredentials> {
+/// Whether a request presents anything as a credential, even a malformed one.
+fn has_credentials(headers: &HeaderMap, peer: &Peer) -> bool {
+    peer.certificate.is_some()
+        || headers.contains_key(AUTHORIZATION)
+        || TOKEN_HEADERS.iter().any(|name| headers.contains_key(*name))
+        || shown(headers).is_some()
+}
+
+pub(crate) fn shown(headers: &HeaderMap) -> Option<PresentedCredentials> {
     let text = |name: &str| headers.get(name)?.to_str().ok();
     if let Some(authorization) = text(AUTHORIZATION.as_str()) {
         return Some(authorized(authorization.trim()));
@@ -217,12 +247,17 @@ fn shown(headers: &HeaderMap) -> Option<PresentedCredentials> {
     if let Some(token) = TOKEN_HEADERS.iter().find_map(|name| text(name)) {
         return Some(authorized(token.trim()));
     }
+    session_cookie(headers).map(PresentedCredentials::Cookie)
+}
+
+/// Returns the token in the console's cookie.
+pub(crate) fn session_cookie(headers: &HeaderMap) -> Option<String> {
     // HTTP/2 allows one field per cookie, and the cookies of other applications on the host can contain any bytes.
     headers.get_all(COOKIES).iter().find_map(|field| {
         let field = String::from_utf8_lossy(field.as_bytes());
         let mut pairs = field.split(';').filter_map(|it| it.trim().split_once('='));
         let (_, token) = pairs.find(|(name, _)| *name == COOKIE)?;
-        Some(PresentedCredentials::Token(token.to_owned()))
+        Some(token.to_owned())
     })
 }
 
@@ -262,6 +297,7 @@ mod tests {
         match shown(&headers) {
             None => "nothing".to_owned(),
             Some(PresentedCredentials::Token(token)) => format!("token {token}"),
+            Some(PresentedCredentials::Cookie(token)) => format!("cookie {token}"),
             Some(PresentedCredentials::Password(name, password)) => format!("{name}: {password}"),
         }
     }
@@ -275,7 +311,7 @@ mod tests {
         assert_eq!(parsed("authorization", "Basic ???"), ": ");
         assert_eq!(parsed("token", "abc"), "token abc");
         assert_eq!(parsed("grpc-metadata-token", "abc"), "token abc");
-        assert_eq!(parsed("cookie", "a=b; caucus_session=abc"), "token abc");
+        assert_eq!(parsed("cookie", "a=b; caucus_session=abc"), "cookie abc");
         assert_eq!(parsed("cookie", "a=b"), "nothing");
     }
 
@@ -285,7 +321,7 @@ mod tests {
         for field in [&b"a=b"[..], &b"c=\xff; caucus_session=abc"[..]] {
             headers.append(COOKIES, HeaderValue::from_bytes(field).unwrap());
         }
-        assert!(matches!(shown(&headers), Some(PresentedCredentials::Token(it)) if it == "abc"));
+        assert_eq!(session_cookie(&headers).as_deref(), Some("abc"));
     }
 
     #[test]

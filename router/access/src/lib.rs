@@ -12,7 +12,7 @@
 //! [`Accessor::as_system`] bypasses the checks.
 //!
 //! A denied request is checked again with the newest users and roles, so a granted permission applies on all nodes at once.
-//! Revoking a permission returns once every live node enforces the change.
+//! A revoked permission is gone on every node, even on one that has missed the change (`revocation.rs`).
 
 mod accessor;
 mod accounts;
@@ -41,23 +41,29 @@ mod latched;
 mod leases;
 mod limits;
 mod metrics;
+mod network;
 mod observation;
 mod paging;
 mod passwords;
+mod policy;
 mod principal;
 mod progress;
 mod quotas;
 mod recovery;
 mod restore;
+mod revocation;
 mod role_filter;
 mod routes;
 mod sasl;
 mod seal;
+mod sessions;
 mod split_points;
 mod standby;
 mod stops;
 mod tokens;
+mod users;
 mod watches;
+mod znode_acls;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -83,27 +89,32 @@ pub use self::connections::{
 };
 pub use self::contents::{BackupSelection, ContentsError};
 pub use self::disconnects::{is_closed_by_client, log_disconnect, log_routine_disconnect};
-pub use self::entry::{CachedAuth, Peer, cookie};
+pub use self::entry::{CachedAuth, Encrypted, Peer, cookie};
 pub use self::execute::ExecutedTxn;
 pub use self::forwarding::{ForwardPermit, ForwardedAction};
 pub use self::latched::LatchedUpdate;
 pub use self::limits::{LeaseSlot, StepCharge, Upkeep, UserCounters, WatchPermit};
 pub(crate) use self::limits::{StepDemand, UsageTracker};
 pub use self::metrics::describe as describe_metrics;
+pub use self::network::Network;
 pub use self::observation::{ObservedCluster, REPORT_TIMEOUT};
 pub(crate) use self::passwords::Passwords;
 pub use self::passwords::is_verifiable;
+pub use self::policy::AccessPolicy;
 pub(crate) use self::principal::{CallerIdentity, Principal};
 pub use self::progress::{PendingProgress, ProgressTimer};
-pub use self::quotas::QuotaObserver;
+pub use self::quotas::{ObservedQuota, QuotaObserver};
 pub use self::restore::{
     EntryGuard, EntryWriter, RESTORED_REVISION_MAX, RestoreError, RestoredMetadata,
 };
 pub use self::role_filter::{ReadScope, RoleFilter};
 pub use self::sasl::{SASL_REALM, SaslSignIn, sasl_digest};
 pub use self::seal::RequestSeal;
+pub(crate) use self::sessions::Credential;
+pub use self::sessions::SESSION_S;
 pub use self::split_points::SplitPointsError;
 pub use self::stops::StopError;
+pub use self::users::PasswordUpdate;
 pub use self::watches::Watches;
 
 impl Accessor {
@@ -118,12 +129,16 @@ impl Accessor {
 
     fn acting_as(&self, principal: Principal, from: Option<SocketAddr>) -> Accessor {
         let (users, cache) = (&self.shared.account, &self.shared.auth_cache);
-        let usage = principal.name().map(|name| users.of(name, cache));
+        let usage = match principal {
+            Principal::AnonymousUser => Some(users.anonymous()),
+            _ => principal.name().map(|name| users.of(name, cache)),
+        };
         self.for_caller(Arc::new(CallerIdentity {
             principal,
             from,
             usage,
             is_quota_exempt: false,
+            acl_options: Default::default(),
         }))
     }
 
@@ -140,9 +155,25 @@ impl Accessor {
         &self.caller.principal
     }
 
-    /// The user name, if the principal is a user.
+    /// The user name, if the principal is a user. A client of an anonymous network is the user `anonymous`.
     pub fn user_name(&self) -> Option<&str> {
         self.principal().name()
+    }
+
+    /// The name under which the accounts store the principal. A client of an anonymous network has none, even if a user
+    /// is called `anonymous`.
+    pub fn account_name(&self) -> Option<&str> {
+        self.user_name().filter(|_| !self.is_anonymous())
+    }
+
+    /// Whether the principal is a client without verified credentials: the user `anonymous`, or any such client while
+    /// authentication is disabled. Passwords and tokens are not verified then, but client certificates are.
+    #[inline]
+    pub fn is_anonymous(&self) -> bool {
+        matches!(
+            self.principal(),
+            Principal::Anonymous(_) | Principal::AnonymousUser
+        )
     }
 
     #[inline]
@@ -178,7 +209,9 @@ impl Accessor {
     #[inline]
     pub fn is_auth_enabled(&self) -> bool {
         let known = self.shared.auth_cache.now();
-        known.as_ref().is_none_or(|known| known.accounts().is_on())
+        known
+            .as_ref()
+            .is_none_or(|known| self.policy().is_auth_enabled(known.accounts()))
     }
 
     /// Whether clients must be identified, for authorization or for the audit log.
@@ -193,6 +226,9 @@ impl Accessor {
     ///
     /// [`Reason::Denied`], [`Reason::Limited`] for a denial beyond the rate limit, or the permissions cannot be loaded.
     pub async fn allow(&self, auth_action: AuthAction<'_>, deadline: Instant) -> Result<(), Error> {
+        if self.is_behind() {
+            self.catch_up(auth_action, deadline).await?;
+        }
         match self.judge(&auth_action) {
             Some(Ok(())) => Ok(()),
             _ => self.allow_after_refresh(auth_action, deadline).await,
@@ -234,12 +270,12 @@ impl Accessor {
     }
 
     /// Like `enter_step`, for a transaction.
-    fn enter_txn<'a>(
-        &'a self,
-        txn: &'a Txn,
-        deadline: Instant,
-    ) -> impl Future<Output = Result<StepCharge, Error>> {
-        self.enter_step(AuthAction::Txn(txn), StepDemand::Txn(txn), deadline)
+    async fn enter_txn(&self, txn: &Txn, deadline: Instant) -> Result<StepCharge, Error> {
+        let checked = self.checked_txn(txn);
+        let entered = self.enter_step(AuthAction::Txn(txn), StepDemand::Txn(txn), deadline);
+        let mut charge = entered.await?;
+        charge.txn = Some(checked);
+        Ok(charge)
     }
 
     /// Like `allow`, and admits the step under the user's limits. Also rejects a read of keys that a follower hides.
@@ -249,7 +285,7 @@ impl Accessor {
         demand: StepDemand<'_>,
         deadline: Instant,
     ) -> Result<StepCharge, Error> {
-        if !self.is_plainly_allowed(&auth_action) {
+        if self.is_behind() || !self.is_plainly_allowed(&auth_action) {
             self.allow_step(auth_action, deadline).await?;
         }
         let charge = self
@@ -283,7 +319,7 @@ impl Accessor {
     fn is_plainly_allowed(&self, auth_action: &AuthAction<'_>) -> bool {
         let known = self.shared.auth_cache.now();
         let known = known.as_deref();
-        matches!(self.principal().judge(known, auth_action), Some(Ok(())))
+        matches!(self.judge_with(known, auth_action), Some(Ok(())))
             && !known.is_some_and(|known| known.accounts().following().hides_data)
     }
 
@@ -291,7 +327,19 @@ impl Accessor {
     #[inline]
     pub fn judge(&self, auth_action: &AuthAction<'_>) -> Option<Result<(), Denial>> {
         let known = self.shared.auth_cache.now();
-        self.principal().judge(known.as_deref(), auth_action)
+        self.judge_with(known.as_deref(), auth_action)
+    }
+
+    #[inline]
+    fn judge_with(
+        &self,
+        known: Option<&caucus_node_client::AuthSnapshot>,
+        auth_action: &AuthAction<'_>,
+    ) -> Option<Result<(), Denial>> {
+        let is_valid =
+            |accounts: &_, name: &_, credential| self.is_valid(accounts, name, credential);
+        self.principal()
+            .judge(self.policy(), known, auth_action, is_valid)
     }
 
     #[cold]

@@ -26,6 +26,8 @@ const CALLERS_MAX: usize = 32_768;
 const REMEMBERED_MAX: usize = 10_000;
 /// The maximum password length.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 1024;
+/// bcrypt ignores the bytes of a password beyond this length.
+const BCRYPT_BYTES_MAX: usize = 72;
 
 /// The highest costs of a restored or imported hash. Higher costs would let one login exhaust a node.
 const BCRYPT_COST_MAX: u32 = 16;
@@ -40,8 +42,8 @@ const DUMMY_HASH: &str =
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HashQueueFull;
 
-/// The HMAC of a name and a password, with the version of that user's stored password.
-type CredentialsId = ([u8; 32], Option<u64>);
+/// The HMAC of a name and a password, with the versions of that user's current and old password.
+type CredentialsId = ([u8; 32], [Option<u64>; 2]);
 type PasswordCheck = BoxFuture<'static, Result<Option<u64>, HashQueueFull>>;
 
 #[derive(Debug)]
@@ -81,38 +83,49 @@ impl Passwords {
         .await
     }
 
-    /// Verifies a user's password. Returns the password version, or `None` if the user or the password is wrong.
+    /// Whether a password is exactly the one that a hash was made from.
+    pub(crate) async fn is_same(&self, hash: &str, password: &str) -> Result<bool, HashQueueFull> {
+        let is_truncated = hash.starts_with("$2") && password.len() >= BCRYPT_BYTES_MAX;
+        if is_truncated || password.len() > PASSWORD_BYTES_MAX {
+            return Ok(false);
+        }
+        let (hash, password) = (hash.to_owned(), password.to_owned());
+        self.compute(move || verify(&hash, &password)).await
+    }
+
+    /// Verifies a password against the user's current and old one. Returns its version, or `None` if the user or the password
+    /// is wrong.
     ///
     /// If the queue is full, the check waits for a place until `wait_until`, or fails at once without that time.
     pub(crate) async fn check(
         &self,
         accounts: &Accounts,
-        name: &str,
-        password: &str,
+        (name, password): (&str, &str),
+        now_s: u64,
         wait_until: Option<Instant>,
     ) -> Result<Option<u64>, HashQueueFull> {
-        let user = accounts.user(name).filter(|user| !user.password.is_empty());
-        let since = user.map(|user| user.since);
-        let mark = mark(accounts, name, password);
-        let is_verified = || since.is_some() && self.verified().get(&mark) == since.as_ref();
-        if is_verified() {
-            return Ok(since);
+        let user = accounts.user(name);
+        let mut valid = user.into_iter().flat_map(|user| user.passwords(now_s));
+        let valid = [valid.next(), valid.next()];
+        let versions = valid.map(|valid| Some(valid?.since));
+        let id = (mark(accounts, name, password), versions);
+        if let Some(since) = remembered(&self.verified(), id) {
+            return Ok(Some(since));
         }
         let weight = u32::try_from(1 + (name.len() + password.len()) / 1024).unwrap_or(u32::MAX);
         let caller = self.callers.try_acquire_many(weight);
         let _caller = caller.map_err(|_| shed(ShedCause::Full))?;
-        let id = (mark, since);
         let joined = self.pending().get(&id).and_then(WeakShared::upgrade);
         if let Some(check) = joined {
             return check.await;
         }
         let place = self.place(wait_until).await;
         // An identical check may have ended during the wait.
-        if is_verified() {
-            return Ok(since);
+        if let Some(since) = remembered(&self.verified(), id) {
+            return Ok(Some(since));
         }
-        let hash = user.map_or(DUMMY_HASH, |user| &user.password).to_owned();
-        self.join_or_start(id, place, hash, password.to_owned())?
+        let hashes = valid.iter().flatten().map(|valid| valid.hash.to_owned());
+        self.join_or_start(id, place, hashes.collect(), password.to_owned())?
             .await
     }
 
@@ -121,7 +134,7 @@ impl Passwords {
         &self,
         id: CredentialsId,
         place: Result<OwnedSemaphorePermit, ShedCause>,
-        hash: String,
+        hashes: Vec<String>,
         password: String,
     ) -> Result<Shared<PasswordCheck>, HashQueueFull> {
         let mut pending = self.pending();
@@ -129,15 +142,18 @@ impl Passwords {
             return Ok(check);
         }
         let place = place.map_err(shed)?;
-        let ((mark, since), cache) = (id, self.verified.clone());
+        let cache = self.verified.clone();
         // The cache is used within the turn, so a retry finds the result of an abandoned check.
         let work = move || {
             let lock = || cache.lock().expect("the mutex is not poisoned");
-            if since.is_some() && lock().get(&mark) == since.as_ref() {
-                return since;
+            if let Some(since) = remembered(&lock(), id) {
+                return Some(since);
             }
-            let is_correct = verify(&hash, &password);
-            let since = since.filter(|_| is_correct)?;
+            if hashes.is_empty() {
+                std::hint::black_box(verify(DUMMY_HASH, &password));
+            }
+            let (mark, versions) = id;
+            let since = versions[hashes.iter().position(|hash| verify(hash, &password))?]?;
             let mut verified = lock();
             if verified.len() >= REMEMBERED_MAX {
                 verified.clear();
@@ -194,6 +210,12 @@ impl Passwords {
     fn verified(&self) -> MutexGuard<'_, HashMap<[u8; 32], u64>> {
         self.verified.lock().expect("the mutex is not poisoned")
     }
+}
+
+/// Returns the version of a password that was verified before, if that version is still valid.
+fn remembered(verified: &HashMap<[u8; 32], u64>, (mark, versions): CredentialsId) -> Option<u64> {
+    let since = verified.get(&mark).copied();
+    since.filter(|_| versions.contains(&since))
 }
 
 /// Waits for a turn, and runs blocking work on another thread.
@@ -277,6 +299,20 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_password_that_bcrypt_truncates_counts_as_new() {
+        let passwords = Passwords::default();
+        for (stored, requested, expected) in [
+            ("a".to_owned(), "a".to_owned(), true),
+            ("a".to_owned(), "b".to_owned(), false),
+            ("a".repeat(80), "a".repeat(81), false),
+        ] {
+            let accounts = accounts_with(&stored, &[]);
+            let hash = &accounts.user("a").unwrap().password;
+            assert_eq!(passwords.is_same(hash, &requested).await, Ok(expected));
+        }
+    }
+
     /// Returns accounts in which the user `a` has this password. Each of `earlier_users` raises the password's version.
     fn accounts_with(password: &str, earlier_users: &[&str]) -> Accounts {
         let hash = bcrypt::hash_with_salt(password, 4, [7; 16]).expect("the cost is valid");
@@ -304,7 +340,7 @@ mod tests {
         let (passwords, accounts) = (Passwords::default(), accounts_with("right", &[]));
         let changed = accounts_with("other", &["b"]);
         let turns = passwords.turns.acquire_many(CONCURRENCY_MAX as u32).await;
-        let first = waiting(passwords.check(&accounts, "a", "right", None));
+        let first = waiting(passwords.check(&accounts, ("a", "right"), 0, None));
         let cases = [
             (&accounts, "right", Some(1)),
             (&accounts, "wrong", None),
@@ -313,7 +349,7 @@ mod tests {
         let mut crowd = Vec::new();
         for (accounts, password, expected) in cases.repeat(2 * WAITING_MAX) {
             crowd.push((
-                waiting(passwords.check(accounts, "a", password, None)),
+                waiting(passwords.check(accounts, ("a", password), 0, None)),
                 expected,
             ));
         }
@@ -329,7 +365,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_login_waits_for_a_place_until_its_deadline() {
         let (passwords, accounts) = (Passwords::default(), accounts_with("right", &[]));
-        let check = |wait_until| passwords.check(&accounts, "a", "right", wait_until);
+        let check = |wait_until| passwords.check(&accounts, ("a", "right"), 0, wait_until);
         let places = passwords.waiting.acquire_many(WAITING_MAX as u32).await;
         let (begun, second) = (Instant::now(), Duration::from_secs(1));
         assert_eq!(check(None).now_or_never(), Some(Err(HashQueueFull)));
@@ -347,8 +383,8 @@ mod tests {
         for guess in 0..2 * WAITING_MAX {
             drop(waiting(passwords.check(
                 &accounts,
-                "a",
-                &guess.to_string(),
+                ("a", &guess.to_string()),
+                0,
                 None,
             )));
         }
@@ -360,8 +396,8 @@ mod tests {
             .try_acquire_many(CALLERS_MAX as u32 - 2)
             .unwrap();
         let (long, until) = ("x".repeat(1024), Instant::now() + Duration::from_secs(60));
-        let _last = waiting(passwords.check(&accounts, "a", &long, Some(until)));
-        let refused = passwords.check(&accounts, "a", "right", Some(until));
+        let _last = waiting(passwords.check(&accounts, ("a", &long), 0, Some(until)));
+        let refused = passwords.check(&accounts, ("a", "right"), 0, Some(until));
         assert_eq!(refused.now_or_never(), Some(Err(HashQueueFull)));
     }
 
@@ -373,7 +409,7 @@ mod tests {
         let change = Change::AddUser(NewUser { name, password });
         accounts.apply(change).expect("the user is new");
         let turns = passwords.turns.acquire_many(CONCURRENCY_MAX as u32).await;
-        let mut queued = Box::pin(passwords.check(&accounts, "a", "word", None));
+        let mut queued = Box::pin(passwords.check(&accounts, ("a", "word"), 0, None));
         assert!(futures::FutureExt::now_or_never(queued.as_mut()).is_none());
         passwords.verified().insert(mark(&accounts, "a", "word"), 1);
         drop(turns);
@@ -401,12 +437,17 @@ mod tests {
             .apply(Change::AddUser(bare))
             .expect("the user is new");
         // An abandoned check still fills the cache.
-        _ = futures::FutureExt::now_or_never(passwords.check(&accounts, "a", "pass word", None));
+        _ = futures::FutureExt::now_or_never(passwords.check(
+            &accounts,
+            ("a", "pass word"),
+            0,
+            None,
+        ));
         drop(passwords.turns.acquire_many(CONCURRENCY_MAX as u32).await);
         assert_eq!(passwords.verified().drain().count(), 1);
         // The second iteration hits the cache.
         for _ in 0..2 {
-            let check = |name, password| passwords.check(&accounts, name, password, None);
+            let check = |name, password| passwords.check(&accounts, (name, password), 0, None);
             assert_eq!(check("a", "pass word").await, Ok(Some(1)));
             assert_eq!(check("a", "pass wor").await, Ok(None));
             assert_eq!(check("b", "").await, Ok(None));

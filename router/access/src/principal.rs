@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use caucus_accounts::EffectivePermissions;
+use caucus_accounts::{ANONYMOUS, Accounts, EffectivePermissions};
 use caucus_node_client::AuthSnapshot;
 use caucus_router::Denial;
 
-use super::AuthAction;
+use super::{AccessPolicy, AuthAction, Credential};
 use crate::limits::UserUsage;
 
 /// An identity. The default is anonymous.
@@ -19,11 +19,16 @@ pub(crate) enum Principal {
     Restore(Option<Arc<str>>),
     /// A client without valid credentials, with the error that its requests receive while authentication is enabled.
     Anonymous(Denial),
+    /// A client of an anonymous network that presents no credentials. It is unrelated to any account of that name.
+    AnonymousUser,
+    /// A client with a verified certificate while authentication is disabled. Once that is enabled, the client must be
+    /// admitted again.
+    Certified(Arc<str>),
     /// An authenticated user.
     User {
         name: Arc<str>,
-        /// The version of the password that authenticated the user; `None` for a client certificate or Kerberos.
-        since: Option<u64>,
+        /// `None` for a client certificate or Kerberos.
+        credential: Option<Credential>,
         /// The user's permissions, cached for one version of the accounts.
         permissions: Option<(u64, Arc<EffectivePermissions>)>,
     },
@@ -42,6 +47,7 @@ pub(crate) struct CallerIdentity {
     pub(crate) from: Option<SocketAddr>,
     /// See [`Accessor::exempt_from_quotas`](crate::Accessor::exempt_from_quotas).
     pub(crate) is_quota_exempt: bool,
+    pub(crate) acl_options: crate::znode_acls::AclOptions,
     /// Set if the principal is a user.
     pub(crate) usage: Option<Arc<UserUsage>>,
 }
@@ -50,28 +56,41 @@ impl Principal {
     /// The user name, if the principal is a user.
     pub(crate) fn name(&self) -> Option<&str> {
         match self {
-            Principal::System | Principal::Restore(_) | Principal::Anonymous(_) => None,
+            Principal::System
+            | Principal::Restore(_)
+            | Principal::Anonymous(_)
+            | Principal::Certified(_) => None,
+            Principal::AnonymousUser => Some(ANONYMOUS),
             Principal::User { name, .. } => Some(name),
         }
     }
 
     /// Checks whether the principal may perform an action. Returns `None` if the accounts are not loaded yet.
+    /// `is_valid` checks a credential that is not simply the user's current password.
     pub(super) fn judge(
         &self,
+        policy: &AccessPolicy,
         known: Option<&AuthSnapshot>,
         auth_action: &AuthAction<'_>,
+        is_valid: impl Fn(&Accounts, &str, Credential) -> bool,
     ) -> Option<Result<(), Denial>> {
-        let (name, since, cached) = match self {
+        let (name, credential, cached) = match self {
             Principal::System | Principal::Restore(_) => return Some(Ok(())),
-            Principal::Anonymous(_) | Principal::User { .. } if !known?.accounts().is_on() => {
+            _ if !policy.is_auth_enabled(known?.accounts()) => {
                 return Some(Ok(()));
             }
             Principal::Anonymous(denial) => return Some(Err(denial.clone())),
+            Principal::Certified(_) => return Some(Err(Denial::NotSignedIn)),
+            Principal::AnonymousUser => {
+                let is_granted = auth_action.is_granted(known?.anonymous_permissions());
+                let denial = || Denial::NoRight(auth_action.refusal_of_anonymous());
+                return Some(is_granted.then_some(()).ok_or_else(denial));
+            }
             Principal::User {
                 name,
-                since,
+                credential,
                 permissions,
-            } => (name, *since, permissions),
+            } => (name, *credential, permissions),
         };
         let known = known?;
         let newer;
@@ -84,8 +103,12 @@ impl Principal {
                 newer.as_ref()
             }
         };
-        let permissions = permissions
-            .filter(|permissions| since.is_none_or(|since| since == permissions.since()));
+        let permissions = permissions.filter(|permissions| {
+            credential.is_none_or(|credential| {
+                credential == Credential::password(permissions.since())
+                    || is_valid(known.accounts(), name, credential)
+            })
+        });
         Some(match permissions {
             None => Err(Denial::BadToken),
             Some(permissions) if auth_action.is_granted(permissions) => Ok(()),
@@ -102,9 +125,13 @@ mod tests {
     fn only_the_system_is_authorized_before_the_accounts_are_loaded() {
         let default = CallerIdentity::default().principal;
         assert_eq!(default, Principal::Anonymous(Denial::NotSignedIn));
-        assert_eq!(default.judge(None, &AuthAction::SignedIn), None);
+        let policy = AccessPolicy::default();
         assert_eq!(
-            Principal::System.judge(None, &AuthAction::Compact),
+            default.judge(&policy, None, &AuthAction::SignedIn, |_, _, _| true),
+            None
+        );
+        assert_eq!(
+            Principal::System.judge(&policy, None, &AuthAction::Compact, |_, _, _| true),
             Some(Ok(()))
         );
     }

@@ -42,6 +42,7 @@ pub use self::target::RESTORED_REVISION_MAX;
 use crate::accounts::new_secret;
 use crate::alarms::StoreEffect;
 use crate::passwords::is_verifiable;
+use crate::tokens::Token;
 use crate::{Accessor, AccountChangeError, AuthAction, Principal};
 
 /// The maximum number of concurrent changes to the accounts.
@@ -193,8 +194,10 @@ impl Accessor {
             limit: PAGE_KEYS,
             ..Listing::default()
         };
+        // Only a key is returned, and a protected znode must count.
+        let reader = self.clone().without_znode_acls();
         loop {
-            let page = self.list(&listing, Revision(0), deadline).await?;
+            let page = reader.list(&listing, Revision(0), deadline).await?;
             let first = page
                 .items
                 .into_iter()
@@ -213,7 +216,7 @@ impl Accessor {
 
     /// Requires the `admin` privilege, read and write permission on all keys, and a cluster that follows no store.
     pub async fn allow_full_restore(&self, deadline: Instant) -> Result<(), Error> {
-        self.require(ClusterPrivilege::Admin, deadline).await?;
+        self.confirm(ClusterPrivilege::Admin, deadline).await?;
         let all = AuthAction::Range(Access::ReadWrite, &[], &[]);
         self.allow(all, deadline).await?;
         self.check_primary()
@@ -271,7 +274,13 @@ impl Accessor {
         let (known, map) = (self.newest_accounts(deadline).await?, self.known_map()?);
         let sequence_offset = metadata.sequence_offset.max(sequence_offset);
         let saved_splits = metadata.splits.take();
+        if !self.has_latest_formats() {
+            for user in &mut metadata.users {
+                user.old_password = None;
+            }
+        }
         let mut plan = MetadataPlan::new(metadata, known.accounts(), map.rules())?;
+        plan.result.auth_enabled |= self.policy().requires_credentials;
         let splits = SplitPlan::new(saved_splits, &map, &mut plan.result);
         if dry_run {
             return Ok(plan.result);
@@ -289,7 +298,10 @@ impl Accessor {
             let known = self.newest_accounts(deadline).await?;
             // Another secret means that another client enabled authentication first.
             if *known.accounts().secret() == secret {
-                plan.result.token = self.token(known.accounts(), ROOT).map(|(token, _)| token);
+                let root = known.accounts().user(ROOT);
+                let token = root.map(|root| Token::plain(ROOT, root.since, self.now_s()));
+                let issued = token.and_then(|token| token.issue(known.accounts()));
+                plan.result.token = issued.map(|(token, _)| token);
             }
         }
         Ok(plan.result)

@@ -9,7 +9,7 @@ use caucus_router::{Denial, Error, Outcome};
 use md5::{Digest as _, Md5};
 use tokio::time::Instant;
 
-use crate::{Accessor, Peer, Principal, unavailable};
+use crate::{Accessor, Credential, Peer, Principal, unavailable};
 
 /// The realm of all credentials. ZooKeeper's clients require this name.
 pub const SASL_REALM: &str = "zk-sasl-md5";
@@ -40,7 +40,7 @@ pub struct SaslSignIn {
 
 impl Accessor {
     /// Authenticates a user, even if authentication is disabled for the cluster. `verify` checks the client's response
-    /// against the stored credential, and returns the server's final token. The result is `None` for invalid credentials.
+    /// against a stored credential, and returns the server's final token. The result is `None` for invalid credentials.
     ///
     /// # Errors
     ///
@@ -48,19 +48,25 @@ impl Accessor {
     pub async fn sign_in_with_sasl(
         &self,
         (name, peer): (&str, &Peer),
-        verify: impl FnOnce(&[u8]) -> Option<Bytes> + Send + 'static,
+        verify: impl Fn(&[u8]) -> Option<Bytes> + Send + 'static,
         deadline: Instant,
     ) -> Result<Option<SaslSignIn>, Error> {
         let known = self.enforced_accounts(deadline).await?;
         let (accounts, passwords) = (known.accounts(), &self.shared.passwords);
         let user = accounts.user(name);
-        let enabled = user.filter(|user| !user.sasl_digest.is_empty());
-        let digest = enabled.map(|user| user.sasl_digest.clone());
-        let token = passwords.throttle(move || verify(&digest?)).await;
-        let token = token.map_err(|_| queue_full())?;
-        let Some((user, token)) = enabled.zip(token) else {
-            let reason = match (user, enabled) {
-                (Some(_), None) => {
+        let valid = user
+            .into_iter()
+            .flat_map(|user| user.passwords(self.now_s()));
+        let enabled = valid.filter(|valid| !valid.sasl_digest.is_empty());
+        let digests = Vec::from_iter(enabled.map(|valid| (valid.since, valid.sasl_digest.clone())));
+        let is_enabled = !digests.is_empty();
+        let verified = passwords.throttle(move || {
+            let mut digests = digests.iter();
+            digests.find_map(|(since, digest)| Some((*since, verify(digest)?)))
+        });
+        let Some((since, token)) = verified.await.map_err(|_| queue_full())? else {
+            let reason = match (user, is_enabled) {
+                (Some(_), false) => {
                     "the user has no SASL credential: set the password with `--sasl`".to_owned()
                 }
                 _ => Denial::BadPassword.to_string(),
@@ -69,7 +75,7 @@ impl Accessor {
             self.reject_sign_in(peer, user.map(|_| name), &reason).await;
             return Ok(None);
         };
-        let accessor = self.as_user(&known, (name, peer), Some(user.since));
+        let accessor = self.as_user(&known, (name, peer), Some(Credential::password(since)));
         Ok(Some(SaslSignIn { accessor, token }))
     }
 
@@ -105,13 +111,13 @@ impl Accessor {
         &self,
         known: &AuthSnapshot,
         (name, peer): (&str, &Peer),
-        since: Option<u64>,
+        credential: Option<Credential>,
     ) -> Accessor {
         let accounts = known.accounts();
-        let permissions = known.permissions_of(name).filter(|_| accounts.is_on());
+        let permissions = known.permissions_of(name);
         let principal = Principal::User {
             name: name.into(),
-            since,
+            credential,
             permissions: permissions.map(|permissions| (accounts.version(), permissions)),
         };
         self.acting_as(principal, Some(peer.address))

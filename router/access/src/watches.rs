@@ -18,6 +18,7 @@ use super::AuthAction;
 use super::limits::WatchPermit;
 use crate::event_gaps::{GapTracker, WatchedHistory};
 use crate::metrics::WATCHES;
+use crate::znode_acls::EventFilter;
 use crate::{Accessor, StepCharge, StepDemand, Upkeep};
 
 /// The interval at which paused watches look for a raised limit.
@@ -33,6 +34,9 @@ pub struct Watches {
     delays_at_rate_limit: bool,
     ends_at_gaps: bool,
     gaps: GapTracker,
+    acls: EventFilter,
+    /// The message that waits until the node has the accounts that it has heard of.
+    held: Option<WatchMessage>,
     /// The time at which the cost limits have paid for the delivered events.
     paused_until: Option<Instant>,
 }
@@ -80,6 +84,8 @@ impl Accessor {
             delays_at_rate_limit: false,
             ends_at_gaps: false,
             gaps: GapTracker::default(),
+            acls: EventFilter::default(),
+            held: None,
             paused_until: None,
         }
     }
@@ -137,7 +143,7 @@ impl Watches {
             let seen = AuthorizedRange {
                 start: spec.start.clone(),
                 end: spec.end.clone(),
-                version: self.router.accounts_version(),
+                version: self.router.lasting_version(),
                 opened_at: self.router.highest(),
                 _ticket: self.router.acquire_watch_permit(false)?,
                 _counted: GaugeGuard::new(&self.gauge),
@@ -162,6 +168,7 @@ impl Watches {
         }
         let from = self.watches.open(watch, spec, deadline).await?;
         self.seen.extend(authorized);
+        self.acls.open(spec);
         if self.ends_at_gaps
             && let Some(known) = self.router.shared.auth_cache.now().as_ref()
         {
@@ -196,6 +203,8 @@ impl Watches {
     pub fn close(&mut self, watch: u64) -> bool {
         self.seen.remove(&watch);
         self.gaps.remove(watch);
+        self.acls.close(watch);
+        self.held.take_if(|held| held.watch == watch);
         self.watches.close(watch)
     }
 
@@ -209,8 +218,8 @@ impl Watches {
         self.watches.reach(watch, revision);
     }
 
-    /// Returns the next message of any watch. A watch delivers no more events once this node learns that its permission
-    /// was revoked. Cancel safe.
+    /// Returns the next message of any watch. A watch delivers no event that follows the revocation of its
+    /// permission. Cancel safe.
     pub async fn next(&mut self) -> WatchMessage {
         while let Some(until) = self.paused_until {
             let now = Instant::now();
@@ -223,9 +232,19 @@ impl Watches {
                 false => self.paused_until = None,
             }
         }
-        let mut message = match self.gaps.is_empty() {
-            true => self.watches.next().await,
-            false => Box::pin(self.next_or_gap()).await,
+        let mut message = loop {
+            if self.held.is_some() {
+                Box::pin(self.router.shared.auth_cache.caught_up()).await;
+            }
+            if let Some(message) = self.held.take() {
+                break message;
+            }
+            let message = self.next_readable().await;
+            // The node's own watches wait too, because they serve clients.
+            if !self.router.shared.auth_cache.is_behind() {
+                break message;
+            }
+            self.held = Some(message);
         };
         if let WatchUpdate::Events { events, .. } = &message.update
             && !events.is_empty()
@@ -233,23 +252,35 @@ impl Watches {
             self.charge(message.watch, events);
         }
         if let WatchUpdate::Ended(_) = &message.update {
-            self.seen.remove(&message.watch);
-            self.gaps.remove(message.watch);
+            self.close(message.watch);
         }
         if let WatchUpdate::Events { .. } = &message.update
             && let Some(seen) = self.seen.get_mut(&message.watch)
+            && seen.version != self.router.accounts_version()
         {
-            let version = self.router.accounts_version();
-            if seen.version != version {
-                if let Some(Err(denial)) = self.router.judge(&seen.auth_action()) {
-                    message.update = WatchUpdate::Ended(End::Denied(denial));
-                    self.close(message.watch);
-                    return message;
-                }
-                seen.version = version;
+            seen.version = self.router.lasting_version();
+            if let Some(Err(denial)) = self.router.judge(&seen.auth_action()) {
+                message.update = WatchUpdate::Ended(End::Denied(denial));
+                self.close(message.watch);
             }
         }
         message
+    }
+
+    /// Returns the next message without the znodes that their ACLs hide. Cancel safe.
+    async fn next_readable(&mut self) -> WatchMessage {
+        loop {
+            if let Some(message) = self.acls.resume(&self.router).await {
+                return message;
+            }
+            let message = match self.gaps.is_empty() {
+                true => self.watches.next().await,
+                false => Box::pin(self.next_or_gap()).await,
+            };
+            if let Some(message) = self.acls.filter(&self.router, message) {
+                return message;
+            }
+        }
     }
 
     /// Returns the next message, or the end of a watch that has a gap. Nodes learn of a gap before its revision commits.

@@ -50,16 +50,21 @@ impl EtcdServices {
         supplied_hash: &str,
         deadline: Instant,
     ) -> Result<String, Status> {
-        if password.is_empty() && !supplied_hash.is_empty() {
-            return Err(Status::invalid_argument(
-                "caucus: hashedPassword is not supported; send the password itself",
-            ));
-        }
+        reject_supplied_hash(password, supplied_hash)?;
         self.accessor
             .hash(password.to_owned(), deadline)
             .await
             .map_err(refused)
     }
+}
+
+fn reject_supplied_hash(password: &str, supplied_hash: &str) -> Result<(), Status> {
+    if password.is_empty() && !supplied_hash.is_empty() {
+        return Err(Status::invalid_argument(
+            "caucus: hashedPassword is not supported; send the password itself",
+        ));
+    }
+    Ok(())
 }
 
 /// Converts a failed accounts change to etcd's error.
@@ -83,6 +88,7 @@ fn unchanged(why: AccountChangeError) -> Status {
         AccountRefusal::RootRequired | AccountRefusal::EmptyRange => {
             Refusal::InvalidAuthManagement.into()
         }
+        AccountRefusal::PasswordChanged => Status::aborted(format!("caucus: {refusal}")),
         AccountRefusal::BadName | AccountRefusal::TooMany => {
             Status::invalid_argument(format!("caucus: {refusal}"))
         }
@@ -127,7 +133,8 @@ responses! {
         let accounts = known.accounts();
         // etcd's auth revision starts at 1.
         let (header, auth_revision) = (etcd.auth_header(), accounts.version() + 1);
-        Ok(pb::AuthStatusResponse { header, enabled: accounts.is_on(), auth_revision })
+        let enabled = etcd.accessor.policy().is_auth_enabled(accounts);
+        Ok(pb::AuthStatusResponse { header, enabled, auth_revision })
     });
     authenticate(AuthenticateRequest) -> AuthenticateResponse: |etcd, req, deadline| Box::pin(async move {
         let token = etcd.accessor.sign_in(&req.name, &req.password, deadline).await;
@@ -160,9 +167,10 @@ responses! {
     });
     user_change_password(AuthUserChangePasswordRequest) -> AuthUserChangePasswordResponse:
         |etcd, req, deadline| Box::pin(async move {
-            let password = etcd.hashed(&changed_password(&req)?, &req.hashed_password, deadline).await?;
-            let change = Change::SetPassword(NewUser { name: req.name, password });
-            let header = etcd.change(change, deadline).await?;
+            reject_supplied_hash(&req.password, &req.hashed_password)?;
+            let password = changed_password(&req)?;
+            etcd.accessor.change_password(req.name, password, deadline).await.map_err(unchanged)?;
+            let header = etcd.auth_header();
             Ok(pb::AuthUserChangePasswordResponse { header })
         });
     user_grant_role(AuthUserGrantRoleRequest) -> AuthUserGrantRoleResponse: |etcd, req, deadline| Box::pin(async move {

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use caucus_accounts::{
-    AccountChanges, Accounts, Change, ChangeEnvelope, FollowCommand, NewRole, Quota, ROOT, UserSpec,
+    AccountChanges, Accounts, Change, ChangeEnvelope, FollowCommand, NewRole, Quota, ROOT, User,
+    UserSpec,
 };
 use caucus_api::backup::ClusterMetadata;
 use caucus_api::forks::REVISIONS_SKIPPED;
+use caucus_ring::FormatLevel;
 
 use crate::error::{FollowResult, refused};
 use crate::{FollowError, Follower};
@@ -28,8 +30,22 @@ pub(crate) async fn copy(
     })?;
     let known = follower.current_accounts().await?;
     let mut changes = differences(known.accounts(), wanted, secret.to_vec().into())?;
+    if follower.keeps_users(wanted) {
+        changes.retain(is_about_keys);
+    }
     if keeps_quotas {
         changes.retain(|change| !matches!(change, Change::SetQuota(_)));
+    }
+    // A standby below the source's format level copies only the current passwords.
+    if changes.iter().any(Change::requires_release_0_7)
+        && let map = follower.current_map().await?
+        && !map.pending().supports(FormatLevel::Release0_7)
+    {
+        for change in &mut changes {
+            if let Change::SetUser(user) = change {
+                user.old_password = None;
+            }
+        }
     }
     // A refusal would leave revoked permissions in force.
     if !changes.is_empty()
@@ -52,6 +68,18 @@ pub(crate) async fn copy(
             .await?;
     }
     Ok(())
+}
+
+impl Follower {
+    /// Whether this cluster keeps its users, roles and authentication setting instead of copying those of the source.
+    pub(crate) fn keeps_users(&self, source: &ClusterMetadata) -> bool {
+        self.requires_credentials && !source.auth_enabled
+    }
+}
+
+/// Whether a change leaves the users, the roles and the authentication setting alone.
+fn is_about_keys(change: &Change) -> bool {
+    matches!(change, Change::SetQuota(_) | Change::RaiseSequenceOffset(_))
 }
 
 /// Returns the changes that turn `known` into `wanted`. `secret` signs the tokens if authentication gets enabled.
@@ -137,8 +165,15 @@ fn with_changed_password(known: &Accounts, user: &UserSpec) -> UserSpec {
     let before = known.user(&user.name);
     let is_same =
         before.is_some_and(|it| it.password == password && it.sasl_digest == user.sasl_digest);
+    let old_password = match before.filter(|_| is_same).map(User::exported_old_password) {
+        Some(known) if known == user.old_password => None,
+        // An empty hash removes the old password.
+        Some(_) => Some(user.old_password.clone().unwrap_or_default()),
+        None => user.old_password.clone(),
+    };
     UserSpec {
         password: (!is_same).then_some(password),
+        old_password,
         ..user.clone()
     }
 }
@@ -164,6 +199,41 @@ mod tests {
             // A second standby, or the deposed primary, is promoted later.
             assert_eq!(forced_offset(current, skips_to + 1000), offset + 1000);
             current = offset;
+        }
+    }
+
+    #[test]
+    fn a_standby_follows_a_rotation_and_keeps_the_tokens_of_the_old_password() {
+        let mut primary = accounts("ann", true);
+        let mut standby = accounts("bob", true);
+        let mut copy = |primary: &Accounts| {
+            let wanted = ClusterMetadata::new(primary, &Rules::default());
+            for change in differences(&standby, &wanted, Bytes::new()).unwrap() {
+                standby.apply(change).unwrap();
+            }
+            assert_eq!(differences(&standby, &wanted, Bytes::new()).unwrap(), []);
+            let copied = ClusterMetadata::new(&standby, &Rules::default());
+            assert_eq!(copied.users, wanted.users);
+            standby.user("ann").unwrap().clone()
+        };
+        let since = copy(&primary).since;
+        for (password, old, expires_s) in [
+            (Some("new"), "hash of ann", 100),
+            (None, "hash of ann", 50),
+            (None, "", 0),
+        ] {
+            let spec = UserSpec {
+                name: "ann".to_owned(),
+                password: password.map(str::to_owned),
+                old_password: Some(caucus_accounts::OldPassword {
+                    password: old.to_owned(),
+                    expires_s,
+                    ..Default::default()
+                }),
+                ..UserSpec::default()
+            };
+            primary.apply(Change::SetUser(spec)).unwrap();
+            assert_eq!(copy(&primary).password_expires_s(since), expires_s);
         }
     }
 
@@ -236,6 +306,27 @@ mod tests {
         }
         assert_eq!(known.users(), ["bob", ROOT]);
         assert_eq!(differences(&known, &wanted, "new".into()), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn only_the_quotas_of_an_open_source_reach_a_cluster_that_keeps_its_users() {
+        let with_root = metadata(&accounts("bob", false));
+        let without_users = ClusterMetadata {
+            users: Vec::new(),
+            ..with_root.clone()
+        };
+        for wanted in [with_root, without_users] {
+            let mut known = accounts("ann", true);
+            let changes = differences(&known, &wanted, "new".into()).unwrap();
+            for change in changes.into_iter().filter(is_about_keys) {
+                known.apply(change).unwrap();
+            }
+            let expected = ClusterMetadata {
+                quotas: wanted.quotas,
+                ..metadata(&accounts("ann", true))
+            };
+            assert_eq!(metadata(&known), expected);
+        }
     }
 
     #[test]

@@ -267,7 +267,7 @@ impl<S: MessageSource> StreamingResponse<S> {
 }
 
 /// Returns a streaming response that starts with the contents of `frames` and continues until the source ends, the
-/// node shuts down, or `unreadable` reports that a follower has abandoned its copy.
+/// node shuts down, or `unreadable` reports a lapsed identity, or that a follower has abandoned its copy.
 /// `revision` sets the `Caucus-Revision` header.
 pub(crate) fn respond(
     mut frames: Frames,

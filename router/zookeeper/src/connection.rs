@@ -121,7 +121,7 @@ pub(super) async fn serve_client(
         client: Arc::new(Client {
             reader: WatchSubscriber::new(number, events, cut.clone(), &caller_frontend, &ids),
             tree: tree.clone(),
-            accessor: caller_frontend.prepaid(),
+            accessor: caller_frontend.prepaid().without_znode_acls(),
             peer: Arc::new(peer),
             session,
             ids,
@@ -172,6 +172,9 @@ impl ZkConnection {
             let current = self.client.accessor.check_not_abandoned();
             current.map_err(|error| ZkFailure::Disconnect(error.to_string()))?;
             self.client.check_credentials()?;
+            if self.client.is_locked_out() {
+                return Err(Box::pin(self.client.expire_session()).await);
+            }
             self.take_requests();
             self.fill_output();
             let was_full = !self.has_room();

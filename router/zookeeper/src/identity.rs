@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use caucus_access::{Accessor, AuthAction};
 use caucus_api::shard::ZnodeId;
-use caucus_router::Denial;
+use caucus_router::{Denial, LeaseError};
 use caucus_tls::Stream;
 use caucus_zookeeper_wire::{Auth, ClientInfo, Code, Request, ZkResponse};
 use http::header::AUTHORIZATION;
@@ -74,7 +74,7 @@ impl Client {
         let lane = &self.tree.lane;
         lane.table()
             .identify(&mut client.reader, &accessor, &client.ids);
-        client.accessor = accessor.prepaid();
+        client.accessor = accessor.prepaid().without_znode_acls();
         client
     }
 
@@ -108,13 +108,19 @@ impl Client {
         let mut accessor = self.accessor.clone();
         // With authentication enabled, the credentials may also identify a Caucus user. Otherwise they serve only ACLs,
         // and the client keeps the user that it has. Unchecked credentials replace that user, which ends the connection.
-        if accessor.is_auth_enabled() {
+        // A client of an anonymous network keeps its access unless it presents a wrong password for a user.
+        let names_user = || {
+            let credentials = String::from_utf8_lossy(proof);
+            accessor.has_password(credentials.split(':').next().unwrap_or_default())
+        };
+        let is_anonymous_user = accessor.is_anonymous() && accessor.user_name().is_some();
+        if accessor.is_auth_enabled() && (!is_anonymous_user || names_user()) {
             let basic = format!("Basic {}", BASE64_STANDARD.encode(proof));
             let mut headers = HeaderMap::new();
             headers.insert(AUTHORIZATION, HeaderValue::try_from(basic).ok()?);
             if let Some(admitted) = self.tree.accessor.admit(&headers, &self.peer).await
                 && (admitted.user_name().is_some()
-                    || accessor.user_name().is_none()
+                    || accessor.account_name().is_none()
                     || admitted.judge(&AuthAction::SignedIn) == Some(Err(Denial::Crowded)))
             {
                 accessor = admitted;
@@ -134,9 +140,14 @@ impl Client {
         ZkResponse::Who(known.collect())
     }
 
-    /// Fails if the client needs a user, and its credentials were never checked: authentication was disabled, or the
-    /// node was overloaded or starting. A client presents its credentials only once per connection, so it must reconnect.
+    /// Fails if the client's identity has lapsed, or if the client needs a user and its credentials were never checked:
+    /// authentication was disabled, or the node was overloaded or starting. A client presents its credentials only once per
+    /// connection, so it must reconnect.
     pub(super) fn check_credentials(&self) -> Result<(), ZkFailure> {
+        if self.accessor.has_lapsed() {
+            let why = "the client must authenticate again: its user was deleted, or its password is no longer valid";
+            return Err(ZkFailure::Disconnect(why.to_owned()));
+        }
         if self.peer.certificate.is_none() && self.ids.iter().all(|id| id.scheme != DIGEST) {
             return Ok(());
         }
@@ -146,6 +157,32 @@ impl Client {
                 Err(ZkFailure::Disconnect(why))
             }
             Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Whether the client has resumed its session, and has had only invalid credentials for a whole session timeout. Such a
+    /// client cannot release its locks, and its pings would keep them forever. An earlier refusal would break clients whose
+    /// first digest serves only ACLs.
+    pub(super) fn is_locked_out(&self) -> bool {
+        self.session.is_resumed
+            && self.accessor.is_anonymous()
+            && matches!(
+                self.accessor.judge(&AuthAction::SignedIn),
+                Some(Err(Denial::BadPassword | Denial::UnknownCommonName(_)))
+            )
+            && self.session.renewed.elapsed() >= self.session.session_timeout
+    }
+
+    /// Ends the session of a client that [`is_locked_out`](Self::is_locked_out), and returns why its connection closes.
+    pub(super) async fn expire_session(&self) -> ZkFailure {
+        let deadline = self.tree.deadline(self.session.session_timeout);
+        let system = self.tree.accessor.as_system();
+        match system.revoke(self.session.id, deadline).await {
+            Ok(_) | Err(LeaseError::NotFound) => ZkFailure::Disconnect(
+                "the session has expired, because its client no longer has valid credentials"
+                    .to_owned(),
+            ),
+            Err(error) => ZkFailure::Store(error.to_string()),
         }
     }
 

@@ -31,6 +31,8 @@ pub(super) struct ZkSession {
     pub(super) ttl: Duration,
     /// The start time of the request that granted or renewed the lease for this connection.
     pub(super) renewed: Instant,
+    /// Whether an earlier connection has opened the session.
+    pub(super) is_resumed: bool,
     /// The password that the client holds.
     pub(super) secret: Bytes,
 }
@@ -78,6 +80,7 @@ impl ZnodeTree {
                         session_timeout,
                         ttl,
                         renewed,
+                        is_resumed: false,
                         secret,
                     });
                 }
@@ -131,6 +134,7 @@ impl ZnodeTree {
                 session_timeout: resumed_timeout(requested, ttl),
                 ttl,
                 renewed,
+                is_resumed: true,
                 secret,
             })),
             Err(LeaseError::NotFound) => Ok(None),

@@ -77,11 +77,11 @@ fn etcdctl_habits_work_or_are_rejected(cluster: &DevCluster) {
 }
 
 #[test]
-fn user_names_may_contain_colons() {
+fn a_colon_in_a_user_name_requires_an_option() {
     let cluster = DevCluster::start(Options::nodes(1));
-    let warned = at(&cluster, "user set system:node:one --roles root");
-    warned.assert_stderr(0, &["warning: ", "--new-password-from"]);
-    assert!(!warned.stderr.contains("node:one"), "{warned:?}");
+    let refused = at(&cluster, "user set ann:hunter2 --roles root");
+    refused.assert_stderr(2, &["--new-password-from", "--allow-colon"]);
+    assert!(!refused.stderr.contains("hunter2"), "{refused:?}");
     let quiet = at(&cluster, "user set system:api --allow-colon");
     quiet.assert_stderr(0, &[]);
     assert!(!quiet.stderr.contains("warning"), "{quiet:?}");
@@ -91,7 +91,8 @@ fn user_names_may_contain_colons() {
         .client(1)
         .request("PUT", "/v1/users/system%3Aweb", &headers, b"{}");
     assert_eq!(created.expect("the node responds").status / 100, 2);
-    for name in ["system:node:one", "system:api", "system:web"] {
+    at(&cluster, "user get ann:hunter2").fails(1, &["no such user"]);
+    for name in ["system:api", "system:web"] {
         let user = at(&cluster, &format!("user get {name} -o json")).json();
         assert_eq!(user["name"], name);
         at(&cluster, &format!("user delete {name}")).succeeds();

@@ -41,6 +41,7 @@ fn sasl_credentials_require_level_10() {
             password: Some("hash".to_owned()),
             roles: Vec::new(),
             sasl_digest: "digest".into(),
+            old_password: None,
         }))
     };
     let needed = 10;

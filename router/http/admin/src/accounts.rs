@@ -6,10 +6,12 @@ mod permission;
 
 use std::sync::Arc;
 
-use caucus_access::{AccountChangeError, AccountSelector, AuthAction, cookie, sasl_digest};
+use caucus_access::{
+    AccountChangeError, AccountSelector, AuthAction, Encrypted, PasswordUpdate, SESSION_S, cookie,
+};
 use caucus_accounts::{
     AccountRefusal, Accounts, Change, ChangeOptions, ClusterPrivilege, NAME_BYTES_MAX, NewRole,
-    ROOT, Role, User, UserLimits, UserSpec,
+    ROOT, Role, User, UserLimits,
 };
 use caucus_http_types::accounts::{
     self as shown, Auth, AuthSession, AuthToken, Duty, Privilege, RequestedDuty,
@@ -24,9 +26,6 @@ use super::call::{HttpCall, require};
 use super::problem::{Code, Problem, invalid};
 use super::reply::{self, FullResponse, Reply};
 use super::{body, condition};
-
-/// The lifetime of the session cookie, in seconds.
-const SESSION_S: u64 = 12 * 3600;
 
 async fn set_auth(call: HttpCall<'_>) -> Result<Reply<Auth>, Problem> {
     let (accessor, deadline) = (call.accessor, call.deadline);
@@ -45,21 +44,34 @@ async fn set_auth(call: HttpCall<'_>) -> Result<Reply<Auth>, Problem> {
 }
 
 async fn sign_in(call: HttpCall<'_>) -> Result<Reply<AuthToken>, Problem> {
-    let (token, expires) = token(call).await?;
+    let SignIn { user, password } = body::parse(&call.payload.read().await?)?;
+    let token = call.accessor.sign_in(&user, &password, call.deadline);
+    let (token, expires) = token.await?.ok_or_else(not_enabled)?;
     Ok(Reply::uncached(&AuthToken { expires, token }))
 }
 
 async fn open_session(call: HttpCall<'_>) -> Result<Reply<AuthSession>, Problem> {
     let is_encrypted = call.parts.extensions.get::<Encrypted>().is_some();
-    let (token, expires) = token(call).await?;
+    let SignIn { user, password } = body::parse(&call.payload.read().await?)?;
+    let token = call.accessor.open_session(&user, &password, call.deadline);
+    let (token, expires) = token.await?.ok_or_else(not_enabled)?;
     let cookie = cookie(&token, SESSION_S, is_encrypted);
     let mut reply = Reply::uncached(&AuthSession { expires });
     set_cookie(reply.headers_mut(), &cookie)?;
     Ok(reply)
 }
 
-async fn close_session(_: HttpCall<'_>) -> Result<FullResponse, Problem> {
-    let mut response = reply::empty(StatusCode::NO_CONTENT);
+/// Even a failure clears the cookie, so that the browser's next user cannot continue the session on another node.
+async fn close_session(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
+    let closed = call
+        .accessor
+        .close_session(&call.parts.headers, call.deadline);
+    let mut response = match closed.await {
+        Ok(()) | Err(AccountChangeError::Refused(AccountRefusal::NoUser)) => {
+            reply::empty(StatusCode::NO_CONTENT)
+        }
+        Err(error) => refused(error).into_response(),
+    };
     set_cookie(response.headers_mut(), &cookie("", 0, false))?;
     Ok(response)
 }
@@ -69,7 +81,7 @@ async fn list_users(call: HttpCall<'_>) -> Result<Reply<Users>, Problem> {
     let known = accessor.accounts(AccountSelector::All, deadline).await?;
     let accounts = known.accounts();
     let users = accounts.users().into_iter();
-    let users = users.filter_map(|name| Some(user(name, accounts.user(name)?)));
+    let users = users.filter_map(|name| Some(user(&call, name, accounts.user(name)?)));
     Ok(Reply::uncached(&Users {
         users: users.collect(),
     }))
@@ -91,7 +103,7 @@ async fn state(call: HttpCall<'_>) -> Result<Reply<Auth>, Problem> {
     let known = accessor.enforced_accounts(call.deadline).await?;
     // A token keeps its signature after its user is deleted or changes the password.
     let is_valid = matches!(accessor.judge(&AuthAction::SignedIn), Some(Ok(())));
-    let name = accessor.user_name().filter(|_| is_valid);
+    let name = accessor.account_name().filter(|_| is_valid);
     let effective = name.and_then(|name| known.permissions_of(name));
     let duty = highest_privilege(|duty| {
         effective
@@ -100,7 +112,7 @@ async fn state(call: HttpCall<'_>) -> Result<Reply<Auth>, Problem> {
     });
     Ok(Reply::uncached(&Auth {
         duty: shown_duty(duty),
-        enabled: known.accounts().is_on(),
+        enabled: accessor.policy().is_auth_enabled(known.accounts()),
         read_only: accessor.check_primary().is_err(),
         unlimited_watches: effective.map(|it| it.limits().watches == 0),
         user: name.map(str::to_owned),
@@ -108,16 +120,9 @@ async fn state(call: HttpCall<'_>) -> Result<Reply<Auth>, Problem> {
     }))
 }
 
-async fn token(call: HttpCall<'_>) -> Result<(String, u64), Problem> {
-    let (accessor, deadline) = (call.accessor, call.deadline);
-    let SignIn { user, password } = body::parse(&call.payload.read().await?)?;
-    let token = accessor.sign_in(&user, &password, deadline).await?;
-    token.ok_or_else(|| Problem::new(Code::NotGuarded, "authentication is not enabled"))
+fn not_enabled() -> Problem {
+    Problem::new(Code::NotGuarded, "authentication is not enabled")
 }
-
-/// A request extension that marks requests received over TLS.
-#[derive(Clone, Copy)]
-pub struct Encrypted;
 
 fn set_cookie(headers: &mut HeaderMap, cookie: &str) -> Result<(), Problem> {
     let cookie = HeaderValue::from_str(cookie);
@@ -131,23 +136,21 @@ async fn get_user(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::User>, 
         .accessor
         .accounts(AccountSelector::User(name), call.deadline)
         .await?;
-    shown_user(&known, name)
+    shown_user(&call, &known, name)
 }
 
 async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::User>, Problem> {
     let (accessor, deadline) = (call.accessor, call.deadline);
     let wanted: UserSet = body::parse(&call.payload.read().await?)?;
     let known = accessor.accounts(AccountSelector::All, deadline).await?;
-    let sasl_digest = match (wanted.sasl, &wanted.password) {
-        (Some(true), Some(password)) => sasl_digest(name, password),
-        (Some(_), None) => return Err(invalid("`sasl` requires `password`")),
-        (Some(false) | None, _) => Default::default(),
-    };
+    if wanted.sasl.is_some() && wanted.password.is_none() {
+        return Err(invalid("`sasl` requires `password`"));
+    }
     let before = known.accounts().user(name);
     let options = ChangeOptions {
         must_exist: check_condition(&call, before.is_some())?,
         keeps_roles: wanted.roles.is_none(),
-        kept_limits: None,
+        ..ChangeOptions::default()
     };
     let roles = wanted.roles.or_else(|| Some(before?.roles.clone()));
     let mut all = roles.iter().flatten();
@@ -156,18 +159,15 @@ async fn set_user(call: HttpCall<'_>, name: &str) -> Result<Reply<shown::User>, 
         let why = format!("{}: `{missing}`", AccountRefusal::NoRole);
         return Err(Problem::new(Code::RoleNotFound, why));
     }
-    let password = match wanted.password {
-        Some(password) => Some(accessor.hash(password, deadline).await?),
-        None => None,
+    let update = PasswordUpdate {
+        password: wanted.password,
+        sasl: wanted.sasl,
+        keep_old_s: wanted.keep_old_password_s,
     };
-    let changed = Change::SetUser(UserSpec {
-        name: name.to_owned(),
-        password,
-        roles: roles.unwrap_or_default(),
-        sasl_digest,
-    });
-    let known = change(&call, changed, options).await?;
-    shown_user(&known, name)
+    let roles = roles.unwrap_or_default();
+    let changed = accessor.set_user(name, &roles, &update, options, deadline);
+    let known = accounts_after(&call, changed.await, options, AccountRefusal::NoUser).await?;
+    shown_user(&call, &known, name)
 }
 
 async fn delete_user(call: HttpCall<'_>, name: &str) -> Result<FullResponse, Problem> {
@@ -262,19 +262,31 @@ async fn change(
     options: ChangeOptions,
 ) -> Result<Arc<AuthSnapshot>, Problem> {
     let (accessor, deadline) = (call.accessor, call.deadline);
-    let unmet = match (matches!(change, Change::SetUser(_)), options.must_exist) {
-        (true, Some(true)) => Some(AccountRefusal::NoUser),
-        (true, Some(false)) => Some(AccountRefusal::UserExists),
-        (false, Some(true)) => Some(AccountRefusal::NoRole),
-        (false, Some(false)) => Some(AccountRefusal::RoleExists),
-        (_, None) => None,
-    };
     let changed = accessor.change_accounts_atomically(vec![change], options, deadline);
-    match changed.await {
-        Ok(()) => Ok(accessor.newest_accounts(deadline).await?),
-        Err(AccountChangeError::Refused(refusal)) if unmet == Some(refusal) => Err(
-            condition::wrong_existence(options.must_exist == Some(false)),
-        ),
+    accounts_after(call, changed.await, options, AccountRefusal::NoRole).await
+}
+
+/// Returns the accounts after a successful change, and reports an unmet condition as such. `missing` is the refusal that
+/// means that the target does not exist.
+async fn accounts_after(
+    call: &HttpCall<'_>,
+    changed: Result<(), AccountChangeError>,
+    options: ChangeOptions,
+    missing: AccountRefusal,
+) -> Result<Arc<AuthSnapshot>, Problem> {
+    use AccountRefusal::{RoleExists, UserExists};
+    match changed {
+        Ok(()) => Ok(call.accessor.newest_accounts(call.deadline).await?),
+        Err(AccountChangeError::Refused(refusal))
+            if options.must_exist == Some(false) && matches!(refusal, UserExists | RoleExists) =>
+        {
+            Err(condition::wrong_existence(true))
+        }
+        Err(AccountChangeError::Refused(refusal))
+            if options.must_exist == Some(true) && refusal == missing =>
+        {
+            Err(condition::wrong_existence(false))
+        }
         Err(error) => Err(refused(error)),
     }
 }
@@ -293,6 +305,7 @@ pub(super) fn refused(unchanged: AccountChangeError) -> Problem {
         AccountRefusal::NoRootUser | AccountRefusal::NoRootRole | AccountRefusal::RootRequired => {
             Code::RootNeeded
         }
+        AccountRefusal::PasswordChanged => Code::Unavailable,
         AccountRefusal::NotGranted
         | AccountRefusal::NotPermitted
         | AccountRefusal::EmptyRange
@@ -301,11 +314,15 @@ pub(super) fn refused(unchanged: AccountChangeError) -> Problem {
     Problem::new(code, refusal.to_string())
 }
 
-fn shown_user(known: &AuthSnapshot, name: &str) -> Result<Reply<shown::User>, Problem> {
+fn shown_user(
+    call: &HttpCall<'_>,
+    known: &AuthSnapshot,
+    name: &str,
+) -> Result<Reply<shown::User>, Problem> {
     let found = known.accounts().user(name);
     let found =
         found.ok_or_else(|| refused(AccountChangeError::Refused(AccountRefusal::NoUser)))?;
-    Ok(Reply::uncached(&user(name, found)))
+    Ok(Reply::uncached(&user(call, name, found)))
 }
 
 fn shown_role(known: &AuthSnapshot, name: &str) -> Result<Reply<shown::Role>, Problem> {
@@ -321,10 +338,12 @@ fn role_of(accounts: &Accounts, name: &str) -> Option<Role> {
     accounts.role(name).cloned().or_else(bare)
 }
 
-fn user(name: &str, user: &User) -> shown::User {
+fn user(call: &HttpCall<'_>, name: &str, user: &User) -> shown::User {
+    let old_password = user.old_password_at((call.accessor.options().unix_ms)() / 1000);
     shown::User {
         has_password: !user.password.is_empty(),
         name: name.to_owned(),
+        old_password_expires: old_password.map(|old| old.expires_s),
         roles: user.roles.clone(),
         sasl: Some(!user.sasl_digest.is_empty()),
     }

@@ -224,7 +224,7 @@ async fn watch(call: HttpCall<'_>, service: &str) -> Result<Streamed, Problem> {
         frames,
         None,
         call.shutdown,
-        call.accessor.until_unreadable(),
+        call.accessor.until_unreadable_or_lapsed(),
         InstanceStream {
             watch,
             sends_changes,

@@ -52,6 +52,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .query(request::PARAMS).unparsed()
             .resumed()
             .header("Caucus-Fragments", "`true` splits a large revision into messages, of which all but the last have `more`")
+            .header("Caucus-Complete", "`true` ends the watch instead of omitting a znode whose ACL forbids reading")
             .streams_of::<shown::WatchMessage>()
             .fails(&[Code::KeyEmpty, Code::KeyTooLong]),
     ]
@@ -68,7 +69,7 @@ async fn begin(call: HttpCall<'_>) -> Result<Response<Body>, Problem> {
         frames,
         Some(revision),
         call.shutdown,
-        call.accessor.until_unreadable(),
+        call.accessor.until_unreadable_or_lapsed(),
         stream,
     ))
 }

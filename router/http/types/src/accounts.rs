@@ -70,12 +70,17 @@ pub struct OwnPermissions {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserSet {
-    /// The password. A user without a password authenticates with a client certificate.
+    /// The password. A user without a password authenticates with a client certificate. The current password is no change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
-    /// Whether ZooKeeper clients may use `password` with SASL. A new password without this field disables SASL for the user.
+    /// Whether ZooKeeper clients may use `password` with SASL. Without this field, a new password has no SASL credential, and
+    /// the current password keeps its setting.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sasl: Option<bool>,
+    /// The seconds for which the previous password and its tokens stay valid, at most 30 days. Without a new password, another
+    /// number than before sets the remaining time, and 0 ends it. Requires format level 15.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_old_password_s: Option<u64>,
     /// The complete list of the user's roles.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Vec<String>>,
@@ -92,6 +97,9 @@ pub struct Users<L = Vec<User>> {
 pub struct User {
     pub has_password: bool,
     pub name: String,
+    /// The Unix time in seconds at which the previous password expires. Absent unless that password is still valid.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub old_password_expires: Option<u64>,
     pub roles: Vec<String>,
     /// Whether ZooKeeper clients may authenticate as the user with SASL.
     #[schemars(with = "bool")]
@@ -121,6 +129,9 @@ pub struct Quotas<L = Vec<Quota>> {
 pub struct Quota {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
+    /// The label `quota` of the quota's metrics. It changes when authentication is enabled or disabled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<u64>,
     #[serde(flatten)]

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use crate::state::{NameBucket, bucket_of};
 use crate::{
     Access, AccountRefusal, AccountRules, Accounts, Change, ClusterPrivilege, NewRole, NewUser,
-    Permission, PermissionRevocation, ROOT, Role, RoleBinding, User, UserLimits, UserSpec, alarms,
+    Permission, PermissionRevocation, ROOT, Role, RoleBinding, SessionEnd, User, UserLimits,
+    UserSpec, alarms,
 };
 
 /// The maximum length of a user or role name.
@@ -49,15 +50,8 @@ impl Accounts {
             }
             Change::DisableAuth(()) => std::mem::take(&mut self.head.is_on),
             Change::AddUser(user) => self.add_user(user, rules, version)?,
-            Change::SetPassword(NewUser { name, password }) => {
-                let mut user = self.user(&name).ok_or(AccountRefusal::NoUser)?.clone();
-                // A certificate-only user does not get a password.
-                if !user.password.is_empty() {
-                    user.password = password;
-                }
-                (user.since, user.sasl_digest) = (version, Bytes::new());
-                self.put_user(name, user, version)?
-            }
+            Change::SetPassword(user) => self.set_password(user, version)?,
+            Change::EndSession(end) => self.end_session(end, version)?,
             Change::SetUser(settled) => self.settle(settled, rules, version)?,
             Change::DeleteUser(name) => {
                 if self.head.is_on && name == ROOT {
@@ -142,6 +136,25 @@ impl Accounts {
         self.put_user(name, user, version)
     }
 
+    fn set_password(&mut self, set: NewUser, version: u64) -> Result<bool, AccountRefusal> {
+        let mut user = self.user(&set.name).ok_or(AccountRefusal::NoUser)?.clone();
+        // A certificate-only user does not get a password.
+        if !user.password.is_empty() {
+            user.password = set.password;
+        }
+        user.since = version;
+        user.sasl_digest = Bytes::new();
+        user.old_password = None;
+        self.put_user(set.name, user, version)
+    }
+
+    fn end_session(&mut self, end: SessionEnd, version: u64) -> Result<bool, AccountRefusal> {
+        let mut user = self.user(&end.user).ok_or(AccountRefusal::NoUser)?.clone();
+        let ended = user.ended_sessions.get_or_insert_default();
+        ended.insert(end.session, end.now_s);
+        self.put_user(end.user, user, version)
+    }
+
     fn set_role(
         &mut self,
         set: NewRole,
@@ -175,6 +188,7 @@ impl Accounts {
             password,
             mut roles,
             sasl_digest,
+            old_password,
         } = settled;
         check_name(&name)?;
         roles.sort_unstable();
@@ -186,7 +200,7 @@ impl Accounts {
             return Err(AccountRefusal::RootRequired);
         }
         let before = self.user(&name);
-        let user = match (before, password) {
+        let mut user = match (before, password) {
             (Some(before), None) => User {
                 roles,
                 ..before.clone()
@@ -197,8 +211,13 @@ impl Accounts {
                 roles,
                 sasl_digest,
                 incarnation: before.map_or(rules.incarnation(version), |user| user.incarnation),
+                old_password: None,
+                ended_sessions: before.and_then(|user| user.ended_sessions.clone()),
             },
         };
+        if let Some(old) = old_password {
+            user.old_password = old.stored(before, version).map(Box::new);
+        }
         self.put_user(name, user, version)
     }
 

@@ -5,7 +5,10 @@ use std::fmt;
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
-use crate::{Alarm, Following, Permission, Quota, RestoreRunStep, RestoreStart, Role, UserLimits};
+use crate::{
+    Alarm, Following, OldPassword, Permission, Quota, RestoreRunStep, RestoreStart, Role,
+    SessionEnd, UserLimits,
+};
 
 /// The protobuf envelope of a change.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -13,7 +16,7 @@ pub struct ChangeEnvelope {
     /// `None` if the change comes from a later release and is unknown to this one.
     #[prost(
         oneof = "Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 40, 70, 71, 80, 81, 82, 90"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 40, 70, 71, 80, 81, 82, 90, 91"
     )]
     pub change: Option<Change>,
 }
@@ -31,7 +34,7 @@ pub enum Change {
     /// Creates a user that does not exist yet.
     #[prost(message, tag = "3")]
     AddUser(NewUser),
-    /// Changes a user's password, and removes the SASL credential of the old one.
+    /// Changes a user's password, and removes the SASL credential and the old password.
     #[prost(message, tag = "4")]
     SetPassword(NewUser),
     /// Creates or replaces a user.
@@ -85,6 +88,9 @@ pub enum Change {
     /// Applies several changes, or a conditional one.
     #[prost(message, tag = "90")]
     Atomic(AtomicChanges),
+    /// Ends a session of the web console.
+    #[prost(message, tag = "91")]
+    EndSession(SessionEnd),
 }
 
 /// A user name and a password hash.
@@ -115,6 +121,9 @@ pub struct UserSpec {
     /// The SASL credential for the new password, or empty for none.
     #[prost(bytes = "bytes", tag = "60")]
     pub sasl_digest: Bytes,
+    /// The old password. An empty hash removes it. `None` keeps it, unless `password` is set.
+    #[prost(message, optional, tag = "62")]
+    pub old_password: Option<OldPassword>,
 }
 
 /// A role to grant to or revoke from a user.
@@ -176,9 +185,26 @@ pub struct ChangeOptions {
     /// A mask: a role keeps its current value of each cost limit that is not 0 here.
     #[prost(message, optional, tag = "3")]
     pub kept_limits: Option<UserLimits>,
+    /// The [`passwords_tag`](crate::User::passwords_tag) that a user must have.
+    #[prost(fixed64, optional, tag = "4")]
+    pub if_passwords: Option<u64>,
 }
 
 impl Change {
+    /// Whether the change needs the format level of release 0.7.0.
+    pub fn requires_release_0_7(&self) -> bool {
+        match self {
+            Change::EndSession(_) => true,
+            Change::SetUser(user) => user.old_password.is_some(),
+            Change::Atomic(AtomicChanges { changes, options }) => {
+                let mut parts = changes.iter().flat_map(|envelope| &envelope.change);
+                options.is_some_and(|options| options.if_passwords.is_some())
+                    || parts.any(Change::requires_release_0_7)
+            }
+            _ => false,
+        }
+    }
+
     /// Returns the operation name and its target, without secrets.
     pub fn summary(&self) -> (&'static str, &str) {
         match self {
@@ -204,6 +230,7 @@ impl Change {
                 None => ("restore_start", &step.start.prefix),
                 Some(_) => ("restore_end", &step.start.prefix),
             },
+            Change::EndSession(end) => ("sign_out", &end.user),
             Change::Atomic(_) => ("atomic_changes", ""),
             Change::SetQuota(quota) => {
                 let prefix = str::from_utf8(&quota.prefix);

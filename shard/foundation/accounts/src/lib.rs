@@ -30,6 +30,7 @@
 mod alarms;
 mod apply;
 mod change;
+mod credentials;
 mod following;
 mod permissions;
 mod quotas;
@@ -47,8 +48,11 @@ pub use change::{
     AccountChanges, AtomicChanges, Change, ChangeEnvelope, ChangeOptions, FollowCommand,
     FollowEnvelope, NewRole, NewUser, PermissionRevocation, RoleBinding, UserSpec,
 };
+pub use credentials::{
+    ENDED_SESSIONS_MAX, EndedSessions, OldPassword, SessionEnd, SessionId, ValidPassword,
+};
 pub use following::{EventGap, FollowerFacts, Following, Phase, RequestIdentity};
-pub use permissions::EffectivePermissions;
+pub use permissions::{ANONYMOUS, EffectivePermissions};
 pub use quotas::{QUOTAS_MAX, SHORT_QUOTA_LIST_MAX};
 pub use refusal::AccountRefusal;
 pub use restores::{RestoreRunStep, RestoreStart, Restores};

@@ -42,11 +42,14 @@ pub enum AccountRefusal {
          and 100 alarms or unfinished restores"
     )]
     TooMany,
+    /// The user's passwords have changed since the caller read them.
+    #[error("another request has changed the user's password at the same time; try again")]
+    PasswordChanged,
 }
 
 impl AccountRefusal {
     /// All variants.
-    pub const ALL: [AccountRefusal; 12] = [
+    pub const ALL: [AccountRefusal; 13] = [
         AccountRefusal::BadName,
         AccountRefusal::UserExists,
         AccountRefusal::NoUser,
@@ -59,6 +62,7 @@ impl AccountRefusal {
         AccountRefusal::RootRequired,
         AccountRefusal::EmptyRange,
         AccountRefusal::TooMany,
+        AccountRefusal::PasswordChanged,
     ];
 
     /// Returns the stable, machine-readable error code.
@@ -76,6 +80,7 @@ impl AccountRefusal {
             AccountRefusal::RootRequired => "root_stays",
             AccountRefusal::EmptyRange => "empty_range",
             AccountRefusal::TooMany => "too_many_accounts",
+            AccountRefusal::PasswordChanged => "password_changed",
         }
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::{Enumeration, Message};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{Alarm, Following, Restores};
+use crate::{Alarm, EndedSessions, Following, OldPassword, Restores};
 
 /// The number of hash buckets. Only changed buckets are written and sent, because 10,000 users take 1 to 2 MB. This
 /// number and the hash that assigns names to buckets must never change.
@@ -87,7 +87,7 @@ pub struct User {
     /// The password hash. Empty for a user that authenticates only with a certificate.
     #[prost(string, tag = "1")]
     pub password: String,
-    /// The accounts version at which the user was created or the password last changed. Older tokens are invalid.
+    /// The accounts version at which the user was created or the password last changed. A token names this version.
     #[prost(uint64, tag = "2")]
     pub since: u64,
     /// The user's roles, sorted.
@@ -99,6 +99,12 @@ pub struct User {
     /// The accounts version at which the user was created, or 0 if the user predates release 0.5.0.
     #[prost(uint64, tag = "61")]
     pub incarnation: u64,
+    /// The previous password, if a rotation has kept it. It may have expired.
+    #[prost(message, optional, boxed, tag = "62")]
+    pub old_password: Option<Box<OldPassword>>,
+    /// The console sessions that a sign-out has ended.
+    #[prost(message, optional, boxed, tag = "63")]
+    pub ended_sessions: Option<Box<EndedSessions>>,
 }
 
 impl fmt::Debug for User {

@@ -65,6 +65,7 @@ fn sasl_credential_lasts_until_the_password_changes() {
             password: password.map(str::to_owned),
             roles: Vec::new(),
             sasl_digest: sasl_digest.into(),
+            old_password: None,
         })
     };
     for (change, expected) in [

@@ -15,6 +15,7 @@ pub enum FormatLevel {
     /// The formats of release 0.7.0.
     ///
     /// - Catalog: the command that raises the level has an encoding at which earlier releases stop.
+    /// - Accounts: a user has an old password and a list of ended console sessions, and a session's token has a nonce.
     /// - Peers: nodes speak only version 2 of the protocol.
     Release0_7 = 15,
 }

@@ -6,6 +6,7 @@ mod etcdctl;
 mod isolation;
 mod key_names;
 mod limits;
+mod rotation;
 mod secrets;
 mod table;
 

@@ -31,9 +31,9 @@ const LOGINS: [(&str, &str, &str); 7] = [
     ("ChangedPassword", "bob", "new"),
 ];
 
-/// With authentication enabled, a SASL client has the permissions of its user until the password changes.
+/// With authentication enabled, a SASL client has the permissions of its user. A new password closes its connection.
 const KAZOO_PROGRAM: &str = r#"
-import subprocess, sys
+import subprocess, sys, threading
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError
 def is_denied(path):
@@ -48,8 +48,11 @@ client.start()
 assert not is_denied("/ann") and is_denied("/zookeeper")
 client.add_auth("digest", "only:for-acls")
 assert not is_denied("/ann")
+lost = threading.Event()
+client.add_listener(lambda state: lost.set() if state == "LOST" else None)
 subprocess.run(sys.argv[2:], check=True)
-assert is_denied("/ann")
+client.exists_async("/ann")
+assert lost.wait(60)
 client.stop()
 "#;
 

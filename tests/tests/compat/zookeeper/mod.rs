@@ -14,6 +14,7 @@ mod idle;
 mod import;
 mod import_files;
 mod kafka;
+mod lapsed;
 mod monitoring;
 mod other_protocols;
 mod permissions;

@@ -4,7 +4,7 @@ use caucus_http_types::accounts::{Auth, Permission, Quota, Role, User};
 
 use super::view::{CommandView, Renderer};
 use crate::context::ListedContext;
-use crate::terminal::CellFormat::{Bytes, Count, Name, Note};
+use crate::terminal::CellFormat::{Bytes, Count, Name, Note, Seconds};
 use crate::terminal::{Column, cell};
 
 pub(super) const VIEWS: &[(&str, Renderer)] = &[
@@ -39,7 +39,14 @@ const USER: &[Column<User>] = &[
     ("Roles", |it| cell(&it.roles), Name),
     ("Password", |it| cell(it.has_password), Name),
     ("SASL", |it| cell(it.sasl), Name),
+    ("Old password for", |it| cell(old_password_s(it)), Seconds),
 ];
+
+/// Returns the time for which a user's old password stays valid.
+fn old_password_s(user: &User) -> Option<u64> {
+    let expires = user.old_password_expires?;
+    Some(expires.saturating_sub(crate::clock::unix_ms() / 1000))
+}
 
 const ROLE: &[Column<Role>] = &[
     ("Role", |it| cell(&it.name), Name),
@@ -69,6 +76,7 @@ const QUOTA: &[Column<Quota>] = &[
         Bytes,
     ),
     ("Size limit", |it| cell(it.bytes), Bytes),
+    ("ID", |quota| cell(&quota.id), Name),
 ];
 
 const CONTEXT: &[Column<ListedContext>] = &[

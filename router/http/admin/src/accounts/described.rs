@@ -62,7 +62,7 @@ fn of_auth() -> Vec<Operation> {
         openapi::delete(
             "close_session",
             "/v1/auth/session",
-            "Clears the session cookie",
+            "Ends the cookie's session on all nodes, and clears the cookie",
         )
         .read_only()
         .handler(super::close_session)

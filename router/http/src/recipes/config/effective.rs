@@ -83,7 +83,7 @@ pub(super) async fn watch(call: HttpCall<'_>) -> Result<Streamed, Problem> {
         Frames::requested(call.parts),
         None,
         call.shutdown,
-        call.accessor.until_unreadable(),
+        call.accessor.until_unreadable_or_lapsed(),
         stream,
     ))
 }

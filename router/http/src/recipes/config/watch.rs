@@ -55,7 +55,10 @@ pub(super) async fn begin(call: HttpCall<'_>, path: Path) -> Result<Streamed, Pr
             ..State::default()
         }),
     };
-    let (frames, unreadable) = (Frames::requested(call.parts), accessor.until_unreadable());
+    let (frames, unreadable) = (
+        Frames::requested(call.parts),
+        accessor.until_unreadable_or_lapsed(),
+    );
     let mut response = frames::respond(frames, None, call.shutdown, unreadable, watching);
     if lacks_slash {
         let warning = HeaderValue::from_static(MISSING_SLASH);

@@ -66,7 +66,7 @@ fn stream(call: &HttpCall<'_>, subscription: Subscription) -> Streamed {
         frames,
         None,
         call.shutdown,
-        call.accessor.until_unreadable(),
+        call.accessor.until_unreadable_or_lapsed(),
         subscribed,
     )
 }

@@ -1,6 +1,6 @@
 //! Changes that depend on the current accounts. The catalog evaluates them, because a router's copy may be stale.
 
-use crate::{AccountRefusal, AccountRules, Accounts, AtomicChanges, Change, UserLimits};
+use crate::{AccountRefusal, AccountRules, Accounts, AtomicChanges, Change, User, UserLimits};
 
 /// Copies the cost limits that `mask` selects.
 fn keep_limits(wanted: &mut UserLimits, current: UserLimits, mask: UserLimits) {
@@ -40,6 +40,11 @@ impl Accounts {
                 let role = set.role.get_or_insert_default();
                 keep_limits(role.limits.get_or_insert_default(), current, mask);
             }
+            if let (Some(tag), Change::SetUser(user)) = (options.if_passwords, &change)
+                && next.user(&user.name).map(User::passwords_tag) != Some(tag)
+            {
+                return Err(AccountRefusal::PasswordChanged);
+            }
             if next.meets(&change, options.must_exist)? {
                 has_changed |= next.evaluate(rules, change)?;
             }
@@ -73,7 +78,7 @@ mod tests {
             options: Some(ChangeOptions {
                 must_exist,
                 keeps_roles,
-                kept_limits: None,
+                ..ChangeOptions::default()
             }),
         })
     }

@@ -41,7 +41,7 @@ pub struct ClusterMetadata {
     /// The roles, sorted by name.
     #[prost(message, repeated, tag = "7")]
     pub roles: Vec<NewRole>,
-    /// The users with their password hashes and SASL credentials, sorted by name. An empty hash means no password.
+    /// The users with their password hashes, old passwords and SASL credentials, sorted by name. An empty hash means no password.
     #[prost(message, repeated, tag = "8")]
     pub users: Vec<UserSpec>,
     /// The amount by which earlier restores have advanced all sequences. A sequence applies it at its next allocation.
@@ -105,6 +105,7 @@ impl ClusterMetadata {
                 password: Some(user.password.clone()),
                 roles: user.roles.clone(),
                 sasl_digest: user.sasl_digest.clone(),
+                old_password: user.exported_old_password(),
             })
         });
         ClusterMetadata {

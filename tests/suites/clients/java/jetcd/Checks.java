@@ -313,7 +313,8 @@ public class Checks {
             fails(wrong.getKVClient().get(key), "authentication failed");
             await(app.getKVClient().put(key, bytes("v")));
             fails(app.getKVClient().put(bytes("/other"), bytes("v")), "permission denied");
-            // Setting the password invalidates the token, and the client then requests a new one.
+            // Another password invalidates the token, and the client requests a new one once its own is valid again.
+            await(root.getAuthClient().userChangePassword(bytes("app"), bytes("other")));
             await(root.getAuthClient().userChangePassword(bytes("app"), bytes("secret")));
             equal(1L, await(app.getKVClient().get(key)).getCount());
             equal(List.of("app"), await(root.getAuthClient().userGet(bytes("app"))).getRoles());

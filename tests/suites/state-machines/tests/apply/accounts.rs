@@ -16,6 +16,18 @@ variants! { Change, d:
         password: d.flag().then(|| d.text()),
         roles: d.list(|d| d.text()),
         sasl_digest: d.rarely(|d| d.key()),
+        old_password: d.flag().then(|| OldPassword {
+            password: d.text(),
+            sasl_digest: d.rarely(|d| d.key()),
+            since: d.u64(),
+            expires_s: d.u64(),
+            keep_s: d.u64(),
+        }),
+    }),
+    1 EndSession(SessionEnd {
+        user: d.text(),
+        session: SessionId { expires_s: d.u64(), nonce: d.u64() },
+        now_s: d.u64(),
     }),
     1 DeleteUser(d.text()),
     2 GrantRole(RoleBinding { user: d.text(), role: d.text() }),
@@ -61,6 +73,7 @@ fn options(d: &mut StepChoices<'_>) -> ChangeOptions {
         must_exist: d.flag().then(|| d.flag()),
         keeps_roles: d.flag(),
         kept_limits: limits(d),
+        if_passwords: d.rarely(|d| Some(d.u64())),
     }
 }
 
