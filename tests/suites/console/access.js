@@ -228,3 +228,80 @@ export async function publishesAsAUser(node) {
   await page.close();
   provoked.delete(401);
 }
+
+/** @param {string} node @param {string} user */
+async function writesPrivately(node, user) {
+  await put(`${node}/v1/roles/${user}`, { permissions: [{ access: 'readwrite', prefix: `/${user}/` }] });
+  await put(`${node}/v1/users/${user}`, { password: PASSWORD, roles: [user] });
+  await put(`${node}/v1/kv/%2F${user}%2Fdiary-of-${user}`, 'private');
+}
+
+/** @param {Page} page @param {string} user */
+async function startsADraft(page, user) {
+  await page.getByRole('link', { name: `diary-of-${user}` }).waitFor();
+  await page.getByRole('link', { name: 'New key' }).click();
+  await page.locator('textarea').fill(`draft of ${user}`);
+}
+
+/** Waits until a tab has reloaded, and requires that it holds nothing of a user. @param {Page} page @param {string} user */
+async function hasForgotten(page, user) {
+  await page.locator('textarea').waitFor({ state: 'detached' });
+  await page.locator('dialog.sign-in, #user button').first().waitFor();
+  const storage = await page.evaluate(() => JSON.stringify([{ ...localStorage }, { ...sessionStorage }]));
+  assert.equal(storage, '[{},{}]');
+  assert.doesNotMatch(page.url() + (await page.content()), new RegExp(`\\b${user}\\b`));
+}
+
+/** A sign-out ends its session in all tabs and on all nodes, and no other session. @param {string} node @param {string} other */
+export async function signsOutEverywhere(node, other) {
+  await writesPrivately(node, 'cleo');
+  const [page, elsewhere] = [await open(`${node}/console`), await open(`${node}/console`)];
+  for (const browser of [page, elsewhere]) {
+    await signIn(browser, 'cleo');
+    await browser.getByRole('button', { name: 'Sign out' }).waitFor();
+  }
+  const [live, editor] = [await open(`${node}/console#watch`, page), await open(`${node}/console`, page)];
+  await live.getByText('live', { exact: true }).waitFor();
+  await startsADraft(editor, 'cleo');
+  const [{ name, value }] = await page.context().cookies();
+  const status = async (/** @type {string} */ address) =>
+    (await fetch(`${address}/v1/auth/permissions`, { headers: { cookie: `${name}=${value}`, connection: 'close' } })).status;
+  assert.equal(await status(other), 200);
+
+  provoked.add(401);
+  const reloads = [page, live, editor].map((tab) => tab.waitForEvent('load'));
+  await click(page, 'Sign out');
+  await Promise.all(reloads);
+  for (const tab of [page, live, editor]) await hasForgotten(tab, 'cleo');
+  assert.deepEqual([await status(node), await status(other)], [401, 401]);
+  await page.context().close();
+  provoked.delete(401);
+  await elsewhere.getByRole('link', { name: 'diary-of-cleo' }).click();
+  await sees(elsewhere, 'private');
+  await elsewhere.close();
+}
+
+/** The page of an expired session returns only to its own user. @param {string} node */
+export async function hidesAnExpiredSession(node) {
+  for (const user of ['dora', 'emil']) await writesPrivately(node, user);
+  const page = await open(`${node}/console`);
+  await signIn(page, 'dora');
+  await startsADraft(page, 'dora');
+  provoked.add(401);
+  const expire = async () => {
+    await page.context().clearCookies();
+    await page.getByRole('dialog', { name: 'Sign in' }).waitFor();
+    assert.doesNotMatch((await page.title()) + (await page.locator('body').innerText()), /dora/);
+    assert.ok(await page.locator('textarea').isHidden());
+  };
+  await expire();
+  await signIn(page, 'dora');
+  await page.locator('textarea').waitFor();
+  assert.equal(await page.locator('textarea').inputValue(), 'draft of dora');
+  await expire();
+  await signIn(page, 'emil');
+  await page.getByRole('link', { name: 'diary-of-emil' }).waitFor();
+  await hasForgotten(page, 'dora');
+  await page.close();
+  provoked.delete(401);
+}

@@ -55,9 +55,13 @@ function checkStatus(response) {
   complaints.push(`${method} ${response.url()}: ${status}`);
 }
 
-/** Opens a page in its own window, because browsers throttle background tabs. @param {string} address */
-export async function open(address) {
-  const page = await (await browser.newContext()).newPage();
+/**
+ * Opens a page in its own window, because browsers throttle background tabs.
+ * @param {string} address
+ * @param {Page} [sibling] a page whose cookies the new one shares
+ */
+export async function open(address, sibling) {
+  const page = await (sibling?.context() ?? (await browser.newContext())).newPage();
   page.setDefaultTimeout(TIMEOUT_MS);
   page.on('pageerror', (error) => complaints.push(String(error)));
   page.on('console', (message) => {

@@ -7,7 +7,15 @@
 
 import assert from 'node:assert/strict';
 
-import { enablesAuthentication, managesQuotas, managesRoles, publishesAsAUser, restrictsAUser } from './access.js';
+import {
+  enablesAuthentication,
+  hidesAnExpiredSession,
+  managesQuotas,
+  managesRoles,
+  publishesAsAUser,
+  restrictsAUser,
+  signsOutEverywhere,
+} from './access.js';
 import { complaints, displayed, launch, open } from './browser.js';
 import { start } from './cluster.js';
 import { filtersServices, seesAStandby, seesInvisibleCharacters, seesResourceUsage } from './display.js';
@@ -66,6 +74,8 @@ try {
     ['manages quotas', () => managesQuotas(page)],
     ['restricts a user, who sees only permitted pages and buttons', () => restrictsAUser(page, cluster.nodes[1])],
     ['publishes as a user, and signs out with a draft', () => publishesAsAUser(cluster.nodes[1])],
+    ['signs out in all tabs and on all nodes', () => signsOutEverywhere(cluster.nodes[1], cluster.nodes[2])],
+    ['sees nothing of an expired session as another user', () => hidesAnExpiredSession(cluster.nodes[1])],
     ['sees a node fail', () => seesANodeFail(page, () => cluster.kill(3))],
   ];
   console.log(`first paint after ${Math.round(paint)} ms`);

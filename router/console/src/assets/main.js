@@ -125,5 +125,8 @@ guardNavigation(element('main'), () => void show(false));
 session.addEventListener('change', () => (hasDraft(element('main')) ? drawNav(allowedPages()) : void show(false)));
 session.addEventListener('signoutrequest', async () => (await discardDraft(document)) && signOut());
 session.addEventListener('signouterror', () => notice('The sign-out failed, so the session is still open. Try again.', true));
+session.addEventListener('partialsignout', () =>
+  notice('This browser is signed out, but other nodes may accept a copy of its cookie for up to 12 hours.', true),
+);
 void show(true);
 void followSession();

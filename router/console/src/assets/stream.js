@@ -55,7 +55,7 @@ export async function follow(path, signal, listener) {
         listener.missed?.();
       } else if (end?.code === 'lagging' && end.resume) {
         last = String(end.resume - 1);
-      } else if (end && !end.retryable) {
+      } else if (end && !end.retryable && end.code !== 'not_signed_in') {
         return listener.state('ended', new Problem(end));
       }
       if (!signal.aborted) listener.state('broken');

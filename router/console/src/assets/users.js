@@ -27,6 +27,12 @@ export function show(page) {
   return accounts.follow();
 }
 
+/** @param {any} user */
+function shownCredentials({ has_password: hasPassword, sasl, old_password_expires: expires }) {
+  const rotation = expires && `, old password until ${new Date(expires * 1000).toLocaleString()}`;
+  return [hasPassword ? 'password' : 'no password', sasl && ', SASL', rotation];
+}
+
 /** @param {Accounts} accounts @param {any[]} users */
 function userTable(accounts, users) {
   const actions = (/** @type {any} */ user) => {
@@ -39,7 +45,7 @@ function userTable(accounts, users) {
     [
       { head: 'User', cell: (user) => user.name },
       { head: 'Roles', cell: (user) => user.roles.join(', ') || '–' },
-      { head: 'Credentials', cell: (user) => [user.has_password ? 'password' : 'no password', user.sasl && ', SASL'] },
+      { head: 'Credentials', cell: shownCredentials },
       permissions.canAdminister() && { head: 'Actions', cell: actions },
     ],
     users,
@@ -106,7 +112,7 @@ function edit(accounts, user) {
 function credentials(values, hadSasl) {
   const [password, sasl] = [values.get('password'), values.has('sasl')];
   if (password !== values.get('repeated')) throw new Problem({ title: 'not saved', detail: 'the passwords differ' });
-  if (password) return { password, sasl: sasl || undefined };
+  if (password) return { password, sasl };
   if (sasl !== hadSasl) throw new Problem({ title: 'not saved', detail: 'a change of the SASL setting requires a password' });
   return {};
 }
