@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use caucus_cli::endpoints::{self, ApiRequest, Endpoints, Error};
 use caucus_cli::fatal::Fatal;
-use caucus_http_types::accounts::Auth;
 use caucus_http_types::cluster::{Cluster, ClusterStatus, NodeInfo, NodeState};
 use caucus_http_types::rebalance::{Held, Rebalance};
 use caucus_server::FormatLevel;
@@ -12,7 +11,7 @@ use hyper::Method;
 use serde::de::DeserializeOwned;
 
 use super::finding::Finding;
-use super::{nodes, watchdog};
+use super::{exposure, nodes, watchdog};
 
 /// The difference in replica counts at which nodes count as unbalanced.
 const REPLICAS_APART: u64 = 3;
@@ -34,7 +33,9 @@ pub(super) async fn examine(
     found.extend(warnings(&seen));
     found.push(level(&seen));
     let auth = get(&endpoints, "/v1/auth").await;
-    found.extend(check("users", auth, |auth| vec![users(&seen, &auth)]));
+    found.extend(check("users", auth, |auth| {
+        vec![exposure::users(&seen.nodes, &auth)]
+    }));
     let moves = get(&endpoints, "/v1/rebalance").await;
     found.extend(check("balance", moves, |moves: Rebalance| {
         balance(&seen, moves.paused)
@@ -46,6 +47,7 @@ pub(super) async fn examine(
     }
     let nodes = nodes::watch(&seen.nodes, cluster, watch).await;
     let is_whole = seen.nodes.iter().all(|node| node.suspect != Some(true));
+    found.extend(exposure::peer_ports(&seen.nodes, &nodes));
     found.extend(watchdog::examine(&nodes, is_whole));
     Ok(found)
 }
@@ -71,7 +73,7 @@ fn check<T>(
 fn unexamined(error: &Error) -> Finding {
     let remedy = match error.code() {
         Some("not_signed_in" | "permission_denied") => {
-            "specify a user with the `status` privilege: --user NAME:PASSWORD"
+            "specify the secret file with --secret FILE, or a user with the `status` privilege with --user or --cert"
         }
         _ => "check that the nodes are running and read their logs; specify them with --endpoints",
     };
@@ -141,27 +143,6 @@ fn level(seen: &Cluster) -> Finding {
         ),
         false => Finding::ok("format level", format!("the cluster uses level {used}")),
     }
-}
-
-/// Reports whether authentication is enabled. Disabled authentication is not a fault in itself, because the network may
-/// be private.
-fn users(seen: &Cluster, auth: &Auth) -> Finding {
-    let is_reached = seen.nodes.iter().any(|node| {
-        let address = node.client_address.as_str();
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let host = host.trim_matches(['[', ']']);
-        let ip = host.parse::<std::net::IpAddr>();
-        host != "localhost" && !ip.is_ok_and(|ip| ip.is_loopback())
-    });
-    let finding_text = match (auth.enabled, is_reached) {
-        (true, _) => "authentication is enabled",
-        (false, false) => "authentication is disabled: any user on this machine has full access",
-        (false, true) => {
-            "authentication is disabled: any client that reaches a client port has full access (caucus \
-             auth enable)"
-        }
-    };
-    Finding::ok("users", finding_text)
 }
 
 /// Checks whether replicas and leaders are balanced across the live nodes.
@@ -269,18 +250,6 @@ mod tests {
         assert_eq!(level(&cluster).severity, Severity::Ok);
         cluster.level = 13;
         assert_eq!(level(&cluster).severity, Severity::Critical);
-    }
-
-    #[test]
-    fn reports_when_reachable_without_auth() {
-        let finding_for = |address: &str, is_on: bool| {
-            let seen = json!({ "nodes": [{ "client_address": address }] });
-            users(&parsed(seen), &parsed(json!({ "enabled": is_on }))).why
-        };
-        assert!(finding_for("127.0.0.1:7400", false).contains("on this machine"));
-        assert!(finding_for("[::1]:7400", false).contains("on this machine"));
-        assert!(finding_for("db1.example.org:7400", false).contains("caucus auth enable"));
-        assert!(!finding_for("10.0.0.1:7400", true).contains("caucus auth enable"));
     }
 
     #[test]

@@ -12,6 +12,7 @@
 
 mod cluster;
 mod conversion;
+mod exposure;
 mod finding;
 mod history;
 mod links;
@@ -43,8 +44,8 @@ pub struct Args {
     #[command(flatten)]
     context: ContextSelection,
 
-    /// Comma-separated node URLs, `http://HOST:PORT`; any node is sufficient. The default is the local node from the
-    /// configuration, the current context, or `127.0.0.1:7400`.
+    /// Comma-separated node URLs, `[SCHEME://]HOST:PORT`; any node is sufficient. The default is the local node from the
+    /// configuration, the nodes of --secret, the current context, or `127.0.0.1:7400`.
     #[arg(
         long,
         env = caucus_cli::endpoints::variable("CAUCUS_ENDPOINTS"),
@@ -90,9 +91,14 @@ pub fn run(args: Args) -> Result<(), Fatal> {
     block_on_main_thread(examine(args))
 }
 
-async fn examine(args: Args) -> Result<(), Fatal> {
-    let settings = args.config.machine_settings(None)?;
+async fn examine(mut args: Args) -> Result<(), Fatal> {
+    let settings = args.config.machine_settings(args.tls.secret.clone())?;
     let rate = settings.as_ref().and_then(|it| it.idempotency_rate.clone());
+    // The local node's secret file serves as the credential, if this user can read it.
+    if args.tls.secret.is_none() && args.endpoints.is_empty() && !args.context.is_explicit() {
+        let own = settings.as_ref().and_then(|settings| settings.secret.clone());
+        args.tls.secret = own.filter(|file| std::fs::File::open(file).is_ok());
+    }
     let machine = settings.map(LocalMachine::of).transpose()?;
     let endpoints = match (&args.endpoints[..], &machine) {
         ([], Some(machine)) => vec![machine.endpoint()],

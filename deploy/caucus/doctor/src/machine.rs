@@ -70,8 +70,7 @@ impl LocalMachine {
         vec![disk, self.space(), self.port(), self.files(tls).await]
     }
 
-    /// Reports the exposure of the client port. A port without TLS is not a fault in itself, because the network may be
-    /// private.
+    /// Reports the exposure of the client port. Outside loopback, a node serves plaintext only if the operator has chosen it.
     fn port(&self) -> Finding {
         let listens = self.config.client;
         let finding_text = match (self.config.has_tls, listens.ip().is_loopback()) {
@@ -79,7 +78,7 @@ impl LocalMachine {
             (false, true) => "reachable only from this machine".to_owned(),
             (false, false) => {
                 format!(
-                    "{listens} is without TLS: any client that reaches it can read and write all keys"
+                    "{listens} has no TLS, which needs security.open or security.plaintext_clients: the network can read all traffic"
                 )
             }
         };
@@ -217,10 +216,12 @@ mod tests {
             ("10.0.0.1:1", "http://10.0.0.1:1"),
         ] {
             let config = MachineSettings {
+                secret: None,
                 idempotency_rate: None,
                 data_dir: "data".into(),
                 client: listens.parse().expect("the address is valid"),
                 has_tls: false,
+                requires_credentials: false,
                 reserve_bytes: 0,
                 files_wanted: 0,
             };

@@ -10,12 +10,13 @@ use caucus_process::fatal::Fatal;
 use caucus_process::listed;
 use caucus_process::stderr;
 use caucus_process::stdout::print_bytes;
+use rustix::fs::Mode;
 use rustix::process::{
-    Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
+    umask,     Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::{self, Config, Layers, ValidatedConfig};
+use crate::config::{self, Config, Layers, NodeRole, ValidatedConfig};
 use crate::exit_deadline::ExitDeadline;
 use crate::node::supervisor;
 use crate::rejoin::Rejoiner;
@@ -25,7 +26,7 @@ use crate::{logging, node, signals};
 const RUNTIME_STOP_MAX: Duration = Duration::from_secs(10);
 
 /// The sources of a node's configuration, in increasing precedence: file, environment, flags.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub struct ConfigArgs {
     /// The configuration file; `caucus config reference` prints one that documents every field.
     #[arg(long, env = "CAUCUS_CONFIG", value_name = "FILE")]
@@ -65,8 +66,12 @@ pub struct MachineSettings {
     pub data_dir: PathBuf,
     /// The listen address for clients.
     pub client: SocketAddr,
+    /// The secret file.
+    pub secret: Option<PathBuf>,
     /// Whether the client port uses TLS.
     pub has_tls: bool,
+    /// Whether the node refuses to start unless its cluster has authentication.
+    pub requires_credentials: bool,
     /// The free space below which writes are rejected.
     pub reserve_bytes: u64,
     /// The open file limit that the connection limits need.
@@ -83,20 +88,27 @@ impl ConfigArgs {
         self.config.as_deref().is_some_and(config::is_pipe)
     }
 
+    /// Makes the checks of `caucus config check`.
+    pub fn check(self) -> Result<(), Fatal> {
+        check(layers(self, None, None)?).map(drop)
+    }
+
     /// Returns the configuration without validating it.
     pub(crate) fn read(self) -> Result<Config, config::Error> {
-        layers(self)?.read()
+        layers(self, None, None)?.read()
     }
 
     /// Returns the unvalidated settings of the local node, if the options identify one.
-    pub fn machine_settings(self) -> Result<Option<MachineSettings>, Fatal> {
+    pub fn machine_settings(self, secret: Option<PathBuf>) -> Result<Option<MachineSettings>, Fatal> {
         if !self.names_a_node() {
             return Ok(None);
         }
-        let config = self.read()?;
+        let config = layers(self, secret, None)?.read()?;
         Ok(Some(MachineSettings {
             client: config.listen.client,
-            has_tls: config.tls.is_for_clients(),
+            secret: config.security.secret(),
+            has_tls: config.has_client_tls(),
+            requires_credentials: config.requires_credentials() && config.node.roles.contains(&NodeRole::Router),
             reserve_bytes: config.storage.free_space_reserve_bytes,
             files_wanted: config.files_wanted(),
             idempotency_rate: config.idempotency.rate_warning(),
@@ -105,15 +117,27 @@ impl ConfigArgs {
     }
 }
 
+/// The secret file and the other sources of a node's configuration.
+#[derive(Debug, clap::Args)]
+pub struct NodeArgs {
+    /// The secret file of `caucus init` [security.secret_file; default: cluster.secret beside the configuration file].
+    #[arg(long, value_name = "FILE")]
+    secret: Option<PathBuf>,
+
+    #[command(flatten)]
+    config: ConfigArgs,
+}
+
 /// Options of `caucus server`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Example:
+Examples:
+  caucus server --secret cluster.secret --data-dir /var/lib/caucus
   caucus server --config /etc/caucus/caucus.toml --set raft.heartbeat_interval_ms=100")]
 pub struct Args {
     /// The configuration sources.
     #[command(flatten)]
-    config: ConfigArgs,
+    node: NodeArgs,
 
     /// The ID of the parent process. The node exits when that process does.
     #[arg(long, hide = true, value_name = "PID")]
@@ -124,15 +148,15 @@ pub struct Args {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
-  caucus join --seed 10.0.0.1:7401,10.0.0.2:7401 --data-dir data --listen-client 10.0.0.4:7400 --listen-peer 10.0.0.4:7401")]
+  caucus join --secret cluster.secret --data-dir /var/lib/caucus")]
 pub struct JoinArgs {
-    /// The peer address of a node in the cluster; can be repeated.
-    #[arg(long, required = true, value_delimiter = ',', value_name = "HOST:PORT")]
+    /// The peer address of a node in the cluster; can be repeated [default: the nodes of the secret file].
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT")]
     seed: Vec<String>,
 
     /// The configuration sources.
     #[command(flatten)]
-    config: ConfigArgs,
+    node: NodeArgs,
 
     /// The ID of the parent process. The node exits when that process does.
     #[arg(long, hide = true, value_name = "PID")]
@@ -146,7 +170,7 @@ pub enum ConfigCommand {
     Reference,
     /// Validate and print the configuration that `caucus server` would use.
     #[command(after_help = "Example:\n  caucus config check --config caucus.toml")]
-    Check(ConfigArgs),
+    Check(NodeArgs),
 }
 
 /// Runs a node until it receives a stop signal.
@@ -154,8 +178,9 @@ pub fn run(args: Args, commit: &'static str) -> Result<(), Fatal> {
     if let Some(parent) = args.parent {
         exit_with_parent(parent)?;
     }
-    let is_piped = args.config.is_piped();
-    serve(layers(args.config)?, is_piped, commit)
+    let NodeArgs { secret, config } = args.node;
+    let is_piped = config.is_piped();
+    serve(layers(config, secret, None)?, is_piped, commit)
 }
 
 /// Runs a node that discovers the cluster through seed nodes and has its ID assigned.
@@ -163,13 +188,9 @@ pub fn join(args: JoinArgs, commit: &'static str) -> Result<(), Fatal> {
     if let Some(parent) = args.parent {
         exit_with_parent(parent)?;
     }
-    let seeds = listed(&args.seed).join(",");
-    let is_piped = args.config.is_piped();
-    let layers = layers(args.config)?
-        .force("node.id", "0", "caucus join")?
-        .force("node.roles", "router,shard,placement", "caucus join")?
-        .set("cluster.seeds", &seeds, "--seed")?;
-    serve(layers, is_piped, commit)
+    let NodeArgs { secret, config } = args.node;
+    let is_piped = config.is_piped();
+    serve(layers(config, secret, Some(&listed(&args.seed)))?, is_piped, commit)
 }
 
 /// Runs `caucus config reference` or `caucus config check`.
@@ -177,10 +198,7 @@ pub fn config(command: ConfigCommand) -> Result<(), Fatal> {
     match command {
         ConfigCommand::Reference => print_bytes(config::REFERENCE.as_bytes()),
         ConfigCommand::Check(args) => {
-            let (config, warnings) = layers(args)?.check_with_warnings()?;
-            for warning in warnings {
-                stderr::write_line(&format!("warning: {warning}"));
-            }
+            let config = check(layers(args.config, args.secret, None)?)?;
             print_bytes(config.redacted().to_toml().as_bytes())
         }
     }
@@ -188,16 +206,36 @@ pub fn config(command: ConfigCommand) -> Result<(), Fatal> {
 
 /// Validates the configuration that the environment variables describe.
 pub fn check_environment() -> Result<(), Fatal> {
-    let (_, warnings) = config::file_and_environment(None)?.check_with_warnings()?;
+    check(config::file_and_environment(None)?.secret(None, false)?).map(drop)
+}
+
+/// Validates a configuration, and prints its warnings.
+fn check(layers: Layers) -> Result<ValidatedConfig, Fatal> {
+    let (config, warnings) = startable(layers)?;
     for warning in warnings {
         stderr::write_line(&format!("warning: {warning}"));
     }
-    Ok(())
+    Ok(config)
 }
 
-fn layers(args: ConfigArgs) -> Result<Layers, config::Error> {
+/// Returns a configuration with which a node can start, and its warnings.
+fn startable(layers: Layers) -> Result<(ValidatedConfig, Vec<String>), Fatal> {
+    let (config, warnings) = layers.check_with_warnings()?;
+    if config.node.data_dir.as_os_str().is_empty() {
+        return Err(Fatal::setup(
+            "configuration: node.data_dir: must be set; a node of release 0.6.0 without this setting has its data in \
+             ./caucus-data",
+        ));
+    }
+    Ok((config, warnings))
+}
+
+/// Merges all sources of the configuration. `seeds` are those of `caucus join`.
+fn layers(args: ConfigArgs, secret: Option<PathBuf>, seeds: Option<&[String]>) -> Result<Layers, config::Error> {
     let mut layers = config::file_and_environment(args.config.as_deref())?;
+    let secret = secret.map(|file| file.to_string_lossy().into_owned());
     let named = [
+        ("--secret", "security.secret_file", secret),
         ("--data-dir", "node.data_dir", args.data_dir),
         ("--zone", "node.zone", args.zone),
         ("--listen-client", "listen.client", args.listen_client),
@@ -212,7 +250,15 @@ fn layers(args: ConfigArgs) -> Result<Layers, config::Error> {
     for assignment in &args.set {
         layers = layers.assignment(assignment)?;
     }
-    Ok(layers)
+    if let Some(seeds) = seeds {
+        layers = layers
+            .force("node.id", "0", "caucus join")?
+            .force("node.roles", "router,shard,placement", "caucus join")?;
+        if !seeds.is_empty() {
+            layers = layers.set("cluster.seeds", &seeds.join(","), "--seed")?;
+        }
+    }
+    layers.secret(args.config.as_deref(), seeds.is_some())
 }
 
 /// Raises the open file limit to the hard limit, and lowers the connection limits if that is not enough.
@@ -240,7 +286,7 @@ fn fit_file_limit(config: &mut ValidatedConfig) {
 }
 
 fn serve(layers: Layers, is_piped: bool, commit: &'static str) -> Result<(), Fatal> {
-    let (config, warnings) = layers.check_with_warnings()?;
+    let (config, warnings) = startable(layers)?;
     crate::keytab::select(&config)?;
     logging::start(&config.log, &warnings).map_err(Fatal::failed)?;
     crate::assertions::exit_on_failure();
@@ -252,6 +298,8 @@ fn run_node(
     is_piped: bool,
     commit: &'static str,
 ) -> Result<(), Fatal> {
+    // RocksDB creates its files with the process's mask.
+    umask(Mode::RWXG | Mode::RWXO);
     crate::allow_huge_pages(config.node.huge_pages);
     fit_file_limit(&mut config);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();

@@ -46,7 +46,7 @@ Examples:
         resume following, or to replace the URLs or the credentials.
 
 Example:
-  caucus follow caucus --from https://10.1.0.1:7400,https://10.1.0.2:7400 --from-user root --wait"
+  caucus follow caucus --from https://10.1.0.1:7400,https://10.1.0.2:7400 --from-secret primary.secret --wait"
     )]
     Caucus(FollowSourceArgs),
     /// Show the phase, the lag, any problem, and what blocks a promotion.

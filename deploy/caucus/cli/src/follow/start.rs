@@ -1,6 +1,7 @@
 //! `caucus follow etcd` and `caucus follow caucus`.
 
 use std::io::{IsTerminal as _, stdin};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -12,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, SERVER_WAIT, send_for_status, status_request};
 use crate::client_args::ClientArgs;
-use crate::endpoints::{Endpoints, SourceTlsArgs, listed, variable};
+use crate::endpoints::{Endpoints, SourceTlsArgs, listed, read_secret, tls_file, variable};
 use crate::fatal::Fatal;
 use crate::notice;
 use crate::request::{body, post};
@@ -20,6 +21,8 @@ use crate::terminal::progress;
 
 /// The server's limit for a PEM file.
 const PEM_BYTES_MAX: usize = 64 << 10;
+/// The validity of the certificate that --from-secret issues, which the follower stores and cannot renew.
+const ISSUED_VALIDITY: Duration = Duration::from_hours(3650 * 24);
 /// The time without a status after which `--wait` fails.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const NOW_AUTHENTICATED: &str = "the cluster follows the source, and now has its users and its authentication: \
@@ -34,6 +37,10 @@ pub struct FollowSourceArgs {
     from: Vec<String>,
     #[command(flatten)]
     tls: SourceTlsArgs,
+    /// The secret file of a Caucus source. The cluster stores its CA and, without --from-user or --from-cert, a
+    /// certificate of root. Repeat the command during a rotation of that secret.
+    #[arg(long, value_name = "FILE", value_parser = tls_file())]
+    from_secret: Option<PathBuf>,
     /// An administrator of the source. A missing password is read from CAUCUS_FROM_PASSWORD, or from the terminal.
     #[arg(long, value_name = "USER[:PASSWORD]", env = variable("CAUCUS_FROM_USER"), hide_env_values = true)]
     from_user: Option<String>,
@@ -53,12 +60,21 @@ pub(super) async fn run(
     target: &ClientArgs,
 ) -> Result<(), Fatal> {
     let files = args.tls.files();
-    let has_tls = files.ca.is_some() || files.identity.is_some();
+    let has_tls = files.ca.is_some() || files.identity.is_some() || args.from_secret.is_some();
     let urls = urls(&args.from, has_tls)?;
     let [ca, certificate, key] = files.sections().map_err(Fatal::setup)?;
-    let ca = pem_field("--from-cacert", &ca)?;
-    let certificate = pem_field("--from-cert", &certificate)?;
-    let key = pem_field("--from-key", &key)?;
+    let mut ca = pem_field("--from-cacert", &ca)?;
+    let mut certificate = pem_field("--from-cert", &certificate)?;
+    let mut key = pem_field("--from-key", &key)?;
+    if let Some(secret) = args.from_secret.as_deref().map(read_secret).transpose()? {
+        ca.get_or_insert_default().push_str(secret.client_ca());
+        if certificate.is_none() && args.from_user.is_none() {
+            let root = secret
+                .issue_user("root", ISSUED_VALIDITY)
+                .map_err(Fatal::setup)?;
+            (certificate, key) = (Some(root.chain), Some(root.key));
+        }
+    }
     let user = args.from_user.as_deref().map(credentials).transpose()?;
     let (name, password) = user.clone().unzip();
     let source = FollowBody {
