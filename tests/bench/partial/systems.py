@@ -6,9 +6,10 @@ import subprocess
 import time
 import urllib.request
 from collections.abc import Callable
-from typing import Any
+from typing import Any, ClassVar
 
 from bench.partial.network import Network
+from lib.pyharness.cluster import PERMIT_CREATION
 from lib.pyharness.system import REQUEST_ERRORS, Failed, System, fetch
 
 NODES = range(1, 6)
@@ -34,6 +35,7 @@ class IsolatedSystem(System):
 
     # The parts that a node can play when a fault strikes it.
     ROLES: tuple[str, ...] = ()
+    VARIABLES: ClassVar[dict[str, str]] = {}
 
     def __init__(self, name: str, directory: pathlib.Path, program: pathlib.Path, number: int) -> None:
         super().__init__(f"{name}-{number}", directory)
@@ -68,7 +70,7 @@ class IsolatedSystem(System):
             self.network.close()
 
     def launch(self, node: int) -> None:
-        self.spawn(f"n{node}", [*self.network.prefix(node), str(self.program), *self.arguments(node)])
+        self.spawn(f"n{node}", [*self.network.prefix(node), str(self.program), *self.arguments(node)], self.VARIABLES)
         self.nodes[node] = self.processes[-1]
 
     def await_health(self) -> None:
@@ -91,6 +93,8 @@ class IsolatedCaucus(IsolatedSystem):
 
     ROLES = ("oracle", "leader", "follower")
     CHECKS_EXITS = True
+    # Like etcd in the comparison, the nodes use neither TLS nor authentication.
+    VARIABLES: ClassVar[dict[str, str]] = {"CAUCUS_SECURITY_OPEN": "clients,peers", **PERMIT_CREATION}
 
     def arguments(self, node: int) -> list[str]:
         founders = ", ".join(f'{{ id = {member}, peer = "{self.peer(member)}" }}' for member in NODES[:3])

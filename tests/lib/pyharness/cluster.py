@@ -22,6 +22,8 @@ COMPACTED_RECORDS = "caucus_shard_compacted_records_total"
 COMPACTION_START_TIMEOUT_S = 30
 # Each replica checks for new compactions at this interval.
 COMPACTION_SPREAD_S = 5
+# Nodes outside loopback that have no secret file need this variable to create a cluster.
+PERMIT_CREATION = {"CAUCUS_CLUSTER_CREATE_BEFORE": "2100-01-01T00:00:00Z"}
 
 
 class Cluster(System):

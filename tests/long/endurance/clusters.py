@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from bench.partial.network import Network
-from lib.pyharness.cluster import ALL_ROLES, Cluster
+from lib.pyharness.cluster import ALL_ROLES, PERMIT_CREATION, Cluster
 from lib.pyharness.machine import MEBIBYTE
 from lib.pyharness.system import REQUEST_ERRORS, Failed
 from suites.standby.stores import PASSWORD
@@ -58,7 +58,9 @@ class SecureCluster(Cluster):
     def spawn(self, node: str, command: list[str], environment: dict[str, str] | None = None) -> pathlib.Path:
         prefix = self.network.prefix(self.hosts[int(node.removeprefix("n")) - 1])
         pauses = {"CAUCUS_PAUSES": str(self.pauses.getrandbits(32))} if self.pauses else {}
-        return super().spawn(node, [*prefix, *command], pauses | (environment or {}))
+        # The run creates the users and enables authentication itself, and a standby copies them.
+        variables = {"CAUCUS_SECURITY_OPEN": "clients", **PERMIT_CREATION, **pauses, **(environment or {})}
+        return super().spawn(node, [*prefix, *command], variables)
 
     def await_ready(self, node: int, endpoint: str) -> None:
         super().await_ready(node, self.listeners["probes"][node - 1])

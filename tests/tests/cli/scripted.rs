@@ -288,6 +288,7 @@ fn stray_characters_in_settings_cause_a_warning() {
         ("NODE_DATA_DIR", "/srv/a b", None),
     ] {
         let mut check = command("config check --set node.id=1");
+        check.env("CAUCUS_NODE_DATA_DIR", "/srv/data");
         let ended = feed(check.env(format!("CAUCUS_{variable}"), value), b"");
         ended.assert_stderr(0, warning.as_slice());
         assert_eq!(ended.stderr.contains("invisible"), warning.is_some());

@@ -70,6 +70,7 @@ fn configuration_errors_are_reported_in_one_line() {
     }
     run("server --config /nowhere.toml").fails(2, &["/nowhere.toml"]);
     run("server").fails(2, &["node.id"]);
+    run("server --set node.id=1").fails(2, &["node.data_dir: must be set"]);
     run("server --set node.id").fails(2, &["section.field=value"]);
     let unknown = run("dev --set node.colour=red");
     unknown.fails(2, &["unknown field `node.colour`"]);
@@ -106,7 +107,8 @@ fn an_address_that_is_not_assigned_yet_is_a_transient_failure() {
     let config = write_config(dir.path(), ports::free_base(1), "");
     // This address is reserved for documentation, so no interface has it. The node only tries to bind it.
     let address = "192.0.2.1:7400";
-    let server = command(&["server", "--config", &config, "--listen-client", address]);
+    let mut server = command(&["server", "--config", &config, "--listen-client", address]);
+    server.env("CAUCUS_SECURITY_OPEN", "clients");
     let mut node = ChildProcess::start_nodes(server, dir.path(), "node");
     assert_eq!(node.wait(STOP_LIMIT), Some(1), "{}", node.stderr());
     assert!(node.stderr().contains(address), "{}", node.stderr());
@@ -114,7 +116,9 @@ fn an_address_that_is_not_assigned_yet_is_a_transient_failure() {
 
 /// Returns `caucus config check` for node 1, with additional flags.
 fn check(flags: &[&str]) -> Command {
-    command(&[&["config", "check", "--set", "node.id=1"], flags].concat())
+    let mut check = command(&[&["config", "check", "--set", "node.id=1"], flags].concat());
+    check.env("CAUCUS_NODE_DATA_DIR", "/var/lib/caucus");
+    check
 }
 
 #[test]
@@ -448,7 +452,7 @@ fn the_reference_configuration_is_complete_and_valid() {
     let path = dir.path().join("caucus.toml");
     std::fs::write(&path, &reference.stdout).unwrap();
     let path = path.to_str().expect("the path is valid UTF-8");
-    let checked = run(&["config", "check", "--config", path, "--set", "node.id=1"]);
+    let checked = finish(&mut check(&["--config", path]));
     assert_eq!(checked.code, Some(0), "{}", checked.stderr);
     let fields = |text: &str| {
         let table: toml::Table = text.parse().expect("the output is TOML");

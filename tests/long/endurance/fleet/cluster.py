@@ -42,7 +42,7 @@ def checklist_settings(directory: pathlib.Path) -> list[str]:
     chosen = {name: value for name, value in settings.items() if not name.startswith(NODE_SETTINGS)}
     # The harness disables rebalancing, which is on by default.
     chosen |= {"cluster.initial_nodes": INITIAL_NODES, "cluster.groups": GROUPS, "node.memory_bytes": NODE_MEMORY_BYTES,
-               "dns.role": "dns", "balance.auto": True}
+               "dns.role": "dns", "balance.auto": True, "tls.peers": "only"}
     return [f"{name}={value if isinstance(value, str) else json.dumps(value)}" for name, value in chosen.items()]
 
 
