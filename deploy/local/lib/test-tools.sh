@@ -124,6 +124,8 @@ caucus_install_test_tools() {
     # A real etcd and its client are the reference of the compatibility tests.
     command -v etcdctl >/dev/null || caucus_install etcd-client || missing+=(etcdctl)
     caucus_unpack etcd etcd-server || missing+=(etcd)
+    # The test of the secure start connects network namespaces.
+    command -v ip >/dev/null || caucus_install iproute2 || missing+=(iproute2)
     caucus_report_missing "${missing[@]}"
 }
 

@@ -54,7 +54,7 @@ def text_field(message: memoryview, number: int) -> str:
     return bytes(next(fields(message, number), b"")).decode()
 
 
-class ApiServer(System):
+class ApiServer[Store: System = Cluster](System):
     """One kube-apiserver on loopback. It compacts only if it has an interval.
 
     The servers of one store need different names. They share a token and a certificate, which the first to start creates.
@@ -62,7 +62,7 @@ class ApiServer(System):
 
     ETCD_SCHEME = "http"
 
-    def __init__(self, release: Release, store: Cluster, memory_gib: int, compaction_interval_s: int = 0,
+    def __init__(self, release: Release, store: Store, memory_gib: int, compaction_interval_s: int = 0,
                  name: str = "server") -> None:
         super().__init__("kube-apiserver", store.directory)
         self.release = release

@@ -18,7 +18,7 @@ fn ci_machine() -> Sandbox {
     sandbox.script(".git/HEAD", "");
     sandbox.command("git", "echo 00000000ff123456");
     sandbox.command("dpkg-query", "echo installed");
-    for name in ["cargo-deny", "etcd", "micromamba"] {
+    for name in ["cargo-deny", "etcd", "ip", "micromamba"] {
         sandbox.command(name, "");
     }
     sandbox.script(
@@ -35,7 +35,7 @@ fn setup(sandbox: &Sandbox, commands: &str) -> ScriptRun {
 }
 
 #[test]
-fn the_fast_tier_installs_only_etcd_and_no_service() {
+fn the_fast_tier_installs_only_etcd_and_iproute2_and_no_service() {
     let sandbox = Sandbox::new();
     sandbox.script(RUNNER, "etcd");
     let unpack = r#"mkdir -p "$3/usr/bin" && cp "$HOME/bin/cargo" "$3/usr/bin/$(<"$2")""#;
@@ -43,7 +43,12 @@ fn the_fast_tier_installs_only_etcd_and_no_service() {
     let run = sandbox
         .run("CAUCUS_TEST_STRICT=1 deploy/local/test")
         .succeeds();
-    assert_eq!(run.calls, ["install etcd-client", "download etcd-server"]);
+    let expected = [
+        "install etcd-client",
+        "download etcd-server",
+        "install iproute2",
+    ];
+    assert_eq!(run.calls, expected);
     let again = sandbox.run("deploy/local/test").succeeds();
     assert!(again.calls.is_empty(), "{again:#?}");
 }
