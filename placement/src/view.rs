@@ -1,10 +1,11 @@
 //! A read-only view of the locally applied catalog, available on every replica.
 
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 use bytes::Bytes;
 use caucus_accounts::Accounts;
 use caucus_api::holds::HistoryHolds;
+use caucus_peer::AccountsFloor;
 use caucus_raft::Position;
 use caucus_ring::{ClusterMap, Epoch, Revision};
 use caucus_sync::{Mutex, watch};
@@ -38,6 +39,8 @@ pub struct CatalogView {
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     /// Publishes accounts with increasing versions.
     accounts: watch::Sender<Arc<Accounts>>,
+    /// The node's floor, which covers the accounts of every applied entry.
+    accounts_floor: OnceLock<AccountsFloor>,
     /// The state machine updates the table in place, because it is too large to copy.
     times: Mutex<TimeTable>,
 }
@@ -67,8 +70,21 @@ impl CatalogView {
             }),
             map: watch::channel(None).0,
             accounts: watch::Sender::default(),
+            accounts_floor: OnceLock::new(),
             times: Mutex::default(),
         }
+    }
+
+    /// Makes every applied change of the accounts raise a floor, so that it precedes all later grants
+    /// (router/protocols/revocation.md). Call this before the replica starts.
+    pub fn announce_accounts(&self, floor: AccountsFloor) {
+        self.accounts_floor.get_or_init(|| floor);
+    }
+
+    /// Whether the node has heard of newer accounts than the applied ones.
+    pub(crate) fn lacks_announced_accounts(&self) -> bool {
+        let floor = self.accounts_floor.get();
+        floor.is_some_and(|floor| floor.get() > self.accounts().version())
     }
 
     /// Returns the catalog as of the last change of its epoch, plans or node removals. Its ceiling, accounts and holds may be stale;
@@ -131,6 +147,9 @@ impl CatalogView {
 
     /// Publishes the state in the engine to readers.
     pub(crate) fn publish(&self, catalog: &Catalog, at: Position) {
+        if let Some(floor) = self.accounts_floor.get() {
+            floor.raise(catalog.accounts().version());
+        }
         let following = catalog.accounts().following();
         let is_active = following.is_active;
         let revision = match is_active {

@@ -38,6 +38,7 @@
 //! The router deliberately caches no values and does not depend on Raft.
 
 mod attempt;
+mod authorization;
 mod auto_compaction;
 mod batch;
 mod compact;
@@ -87,6 +88,7 @@ pub mod watch;
 mod write;
 
 pub use attempt::progress::FailingGroups;
+pub use authorization::Authorization;
 pub use batch::{BatchOpResponse, Op};
 pub use caucus_node_client::PlacementError;
 pub use completion::Completion;

@@ -269,7 +269,8 @@ impl Retry {
         }
     }
 
-    fn give_up(&self, reason: Reason) -> RetryStep {
+    /// Returns the step that ends the request, with the outcome of its attempts so far.
+    pub(crate) fn give_up(&self, reason: Reason) -> RetryStep {
         RetryStep::GiveUp(self.error(reason))
     }
 
@@ -288,6 +289,11 @@ impl AttemptError {
     /// Whether an overloaded group has refused the attempt.
     pub(crate) fn is_overloaded(&self) -> bool {
         matches!(self, AttemptError::Failure(failure) if failure.is_overloaded())
+    }
+
+    /// Whether the node knows of newer accounts than those that have authorized the attempt.
+    pub(crate) fn is_outdated_accounts(&self) -> bool {
+        matches!(self, AttemptError::Failure(failure) if failure.is_outdated_accounts())
     }
 
     /// Returns a low-cardinality metric label.

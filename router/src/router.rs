@@ -284,6 +284,7 @@ impl Router {
         operation: Operation,
         deadline: Instant,
     ) -> Result<OperationResult, PlacementError> {
+        Box::pin(self.confirm_authorization(deadline)).await?;
         let question = PlacementRequestBody::Operate(Operate {
             operation: Some(operation),
         });

@@ -11,6 +11,8 @@ pub(crate) struct Caller {
     call: u64,
     /// The highest revision that the caller has seen.
     pub(crate) at_least: u64,
+    /// See [`AccountsFloor::rejects`](caucus_peer::AccountsFloor::rejects).
+    pub(crate) auth_version: u64,
     pub(crate) arrived: Instant,
     /// The phase timings so far; `None` if the caller did not request timings.
     timing: Option<Timing>,
@@ -32,6 +34,7 @@ impl Caller {
         Caller {
             call: request.call,
             at_least: request.at_least,
+            auth_version: request.auth_version,
             arrived: Instant::now(),
             timing: (request.timed_from_us > 0).then(Timing::default),
             timed_from_us: request.timed_from_us,

@@ -1,8 +1,8 @@
 //! The actions that permission checks apply to.
 
-use caucus_accounts::{Access, ClusterPrivilege, EffectivePermissions};
-use caucus_api::shard::{Span, Txn};
-use caucus_api::{TxnOp, ZnodeStepKind, znode};
+use caucus_accounts::{ANONYMOUS, Access, ClusterPrivilege, EffectivePermissions};
+use caucus_api::shard::{Span, Txn, Write};
+use caucus_api::{TxnOp, WriteAction, ZnodeStepKind, znode};
 
 /// An action to authorize.
 #[derive(Debug, Clone, Copy)]
@@ -21,6 +21,18 @@ pub enum AuthAction<'a> {
     Range(Access, &'a [u8], &'a [u8]),
     /// Every access in any branch of a transaction.
     Txn(&'a Txn),
+}
+
+/// Returns the action of a write. A condition reveals the key's state, so it also requires read permission.
+pub(crate) fn of_write(write: &Write) -> AuthAction<'_> {
+    let access = match write.condition {
+        Some(_) => Access::ReadWrite,
+        None => Access::Write,
+    };
+    match &write.action {
+        Some(WriteAction::Txn(txn)) => AuthAction::Txn(txn),
+        _ => AuthAction::Key(access, &write.key),
+    }
 }
 
 impl AuthAction<'_> {
@@ -53,6 +65,16 @@ impl AuthAction<'_> {
             | AuthAction::Lease(_)
             | AuthAction::ClusterPrivilege(_)
             | AuthAction::Txn(_) => true,
+        }
+    }
+
+    /// Returns the error message for a client of an anonymous network, which no role can give a cluster privilege.
+    pub(crate) fn refusal_of_anonymous(&self) -> String {
+        match self {
+            AuthAction::ClusterPrivilege(_) => format!(
+                "the user `{ANONYMOUS}` has no cluster privilege: present the credentials of another user"
+            ),
+            _ => self.refusal(ANONYMOUS),
         }
     }
 

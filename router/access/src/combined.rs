@@ -1,8 +1,10 @@
 //! Reads and writes that several requests share (router/protocols/latches.md).
 
+use std::pin::pin;
+
 use caucus_api::shard::Txn;
 use caucus_api::txn::TxnBuilder;
-use caucus_router::Error;
+use caucus_router::{Error, Outcome, Reason};
 use tokio::time::Instant;
 
 use crate::audit::{PendingAuditLine, audited_txn};
@@ -18,7 +20,10 @@ impl Accessor {
 /// One write for several requests. Each request passes the checks of [`Accessor::txn`], and has its own audit line.
 #[derive(Default)]
 pub struct CombinedTxn {
-    last: Option<(Accessor, Txn)>,
+    last: Option<Txn>,
+    callers: Vec<Accessor>,
+    /// The version of the accounts before the first permission check.
+    checked: Option<u64>,
     lines: Vec<PendingAuditLine>,
 }
 
@@ -31,23 +36,41 @@ impl CombinedTxn {
         deadline: Instant,
     ) -> Result<(), Error> {
         let mut txn = txn.build();
+        self.checked
+            .get_or_insert(caller.shared.auth_cache.enforced());
         caller.enter(AuthAction::Txn(&txn), deadline).await?;
         // A wait at the byte limit would delay the requests of other users.
         caller.charge_bytes(|| prost::Message::encoded_len(&txn));
         let line = caller.admit_txn(&mut txn, deadline).await?;
         self.lines.extend(line);
-        self.last = Some((caller.clone(), txn));
+        self.last = Some(txn);
+        self.callers.push(caller.clone());
         Ok(())
     }
 
-    /// Executes the last admitted transaction, if there is one. Returns `false` if its compares failed.
+    /// Executes the last admitted transaction, if there is one. Returns `false` if its compares failed, or if a caller has
+    /// lost the permission. The requests must then be admitted again.
     pub async fn commit(self, deadline: Instant) -> Result<bool, Error> {
-        let Some((caller, txn)) = self.last else {
+        let Some((caller, txn)) = self.callers.last().zip(self.last) else {
             return Ok(true);
         };
-        let mut done = caller.shared.router.txn(txn, None, deadline).await;
+        let action = AuthAction::Txn(&txn);
+        let denial = || {
+            self.callers
+                .iter()
+                .find_map(|caller| caller.denial_of(&action))
+        };
+        let work = pin!(caller.shared.router.txn(txn.clone(), None, deadline));
+        let mut done = caller.authorized_while(self.checked, denial, work).await;
         for line in self.lines {
             done = audited_txn(Some(line), done);
+        }
+        if let Err(Error {
+            reason: Reason::Denied(_),
+            outcome: Outcome::NotApplied,
+        }) = done
+        {
+            return Ok(false);
         }
         Ok(ExecutedTxn::new(done?, false)?.possible()?.held)
     }

@@ -11,13 +11,12 @@ use caucus_api::placement::{
     ConsistencyResponse, HealthSummary, Load, OperationResult, Reported, TimeMarks, TimesQuery,
 };
 use caucus_api::shard::{self, NoOpMode, Reply, Span, Txn, Write};
-use caucus_api::znode;
 use caucus_api::{Failure, RequestBody, WriteAction};
 use caucus_node_client::PlacementError;
 use caucus_ring::{ClusterMap, Epoch, GroupId, NodeId, Revision};
 use caucus_router::{
     AgeLookup, BatchOpResponse, Completion, Error, IdempotencyKey, Listing, Op, Page,
-    PlacementFacts, Read, Readiness, RouterOptions, Transacted, Written,
+    PlacementFacts, Read, Readiness, Reason, RouterOptions, Transacted, Written,
 };
 use prost::Message as _;
 use tokio::time::Instant;
@@ -25,7 +24,10 @@ use tokio::time::Instant;
 use super::AuthAction;
 use super::alarms::StoreEffect;
 use super::audit::{self, PendingAuditLine, audited, audited_txn};
+use crate::auth_action::of_write;
 use crate::limits::MeteredResult as _;
+use crate::revocation::ALL_KEYS;
+use crate::znode_acls::{is_same_znode, znode_key};
 use crate::{Accessor, StepCharge, StepDemand, Upkeep};
 
 /// Key operations, with the same semantics as the router's.
@@ -37,6 +39,7 @@ impl Accessor {
         name: Option<IdempotencyKey>,
         deadline: Instant,
     ) -> Result<Written, Error> {
+        let copy = self.copy_for_checks(&write);
         let charge = self
             .enter_step(of_write(&write), StepDemand::Write(&write), deadline)
             .await?;
@@ -50,8 +53,9 @@ impl Accessor {
         let line = self
             .admit_change(self.draft_of_write(&write), deadline)
             .await?;
-        let work = self.shared.router.write(write, name, deadline);
-        let done = work.await;
+        let action = copy.as_deref().map_or(ALL_KEYS, of_write);
+        let work = pin!(self.shared.router.write(write, name, deadline));
+        let done = self.authorized(action, work).await;
         audited(line, charge.settle(done))
     }
 
@@ -83,7 +87,8 @@ impl Accessor {
         let draft = self.draft("delete", || audit::keys([&key[..]].into_iter()));
         let line = self.admit_change(draft, deadline).await?;
         self.note_deletion(&key);
-        let work = self.shared.router.delete_if_there(key, deadline);
+        let work = pin!(self.shared.router.delete_if_there(key.clone(), deadline));
+        let work = self.authorized(AuthAction::Key(Access::Write, &key), work);
         audited(line, work.await)
     }
 
@@ -96,7 +101,13 @@ impl Accessor {
         deadline: Instant,
     ) -> Result<Read, Error> {
         let charge = self.enter_get(&key, deadline).await?;
-        charge.settle(self.shared.router.get(key, head, at_least, deadline).await)
+        let read = self
+            .shared
+            .router
+            .get(key.clone(), head, at_least, deadline);
+        let read = charge.settle(read.await)?;
+        self.check_key_result(&key, deadline).await?;
+        self.check_znode_read(&read).map(|()| read)
     }
 
     /// Reads one key, strictly serializably. The read requires read permission.
@@ -107,7 +118,10 @@ impl Accessor {
         deadline: Instant,
     ) -> Result<Read, Error> {
         let charge = self.enter_get(&key, deadline).await?;
-        charge.settle(self.shared.router.get_global(key, head, deadline).await)
+        let read = self.shared.router.get_global(key.clone(), head, deadline);
+        let read = charge.settle(read.await)?;
+        self.check_key_result(&key, deadline).await?;
+        self.check_znode_read(&read).map(|()| read)
     }
 
     /// Reads one key, optionally at a past revision. The read requires read permission.
@@ -120,8 +134,14 @@ impl Accessor {
         deadline: Instant,
     ) -> Result<Read, Error> {
         let charge = self.enter_get(&key, deadline).await?;
-        let read = self.shared.router.get_at(key, head, at, at_least, deadline);
-        charge.settle(read.await)
+        let past = at.and_then(|_| znode_key(&key));
+        let read = self
+            .shared
+            .router
+            .get_at(key.clone(), head, at, at_least, deadline);
+        let read = charge.settle(read.await)?;
+        self.check_key_result(&key, deadline).await?;
+        self.checked_znode_read(past, read, deadline).await
     }
 
     /// Reads `key`, and `beside` from the same vnode at the same revision. Both keys require read permission, unless
@@ -138,11 +158,18 @@ impl Accessor {
             self.allow(AuthAction::Key(Access::Read, &beside), deadline)
                 .await?;
         }
-        let read = self
-            .shared
-            .router
-            .get_with_sibling((key, beside), mode, at_least, deadline);
-        charge.settle(read.await)
+        let read = self.shared.router.get_with_sibling(
+            (key.clone(), beside.clone()),
+            mode,
+            at_least,
+            deadline,
+        );
+        let (read, sibling) = charge.settle(read.await)?;
+        self.check_key_result(&key, deadline).await?;
+        if !beside.is_empty() && !is_same_znode(&key, &beside) {
+            self.check_key_result(&beside, deadline).await?;
+        }
+        self.check_znode_read(&read).map(|()| (read, sibling))
     }
 
     /// Reads one key from a nearby replica, like [`caucus_router::Router::get_local`]. The read requires read permission.
@@ -154,7 +181,14 @@ impl Accessor {
         deadline: Instant,
     ) -> Result<Read, Error> {
         let charge = self.enter_get(&key, deadline).await?;
-        charge.settle(self.shared.router.get_local(key, head, at, deadline).await)
+        let past = znode_key(&key).filter(|_| !at.1);
+        let read = self
+            .shared
+            .router
+            .get_local(key.clone(), head, at, deadline);
+        let read = charge.settle(read.await)?;
+        self.check_key_result(&key, deadline).await?;
+        self.checked_znode_read(past, read, deadline).await
     }
 
     /// Reads past versions of a key. The read requires read permission.
@@ -172,8 +206,15 @@ impl Accessor {
                 deadline,
             )
             .await?;
-        let history = self.shared.router.history(key, below, limit, deadline);
-        charge.settle(history.await)
+        let znode = znode_key(&key);
+        let history = self
+            .shared
+            .router
+            .history(key.clone(), below, limit, deadline);
+        let (changes, revision) = charge.settle(history.await)?;
+        self.check_key_result(&key, deadline).await?;
+        self.check_znode_history(znode, &changes, deadline).await?;
+        Ok((changes, revision))
     }
 
     /// Like [`time_marks`](Self::time_marks), for a client's listing, which counts as a scan.
@@ -205,7 +246,10 @@ impl Accessor {
             self.allow(AuthAction::Key(Access::Read, &listing.beside), deadline)
                 .await?;
         }
-        charge.settle(self.shared.router.list(listing, at_least, deadline).await)
+        let mut page = charge.settle(self.shared.router.list(listing, at_least, deadline).await)?;
+        self.check_result(auth_action, deadline).await?;
+        self.filter_znode_page(listing, &mut page, deadline).await?;
+        Ok(page)
     }
 
     /// Executes a transaction. The principal needs permission for every branch.
@@ -236,7 +280,8 @@ impl Accessor {
                 exempt.admit_txn(&mut txn, deadline).await?
             }
         };
-        let work = pin!(self.shared.router.txn(txn, name, deadline));
+        let run = |txn| self.shared.router.txn(txn, name, deadline);
+        let work = pin!(self.run_under_acls(txn, name.is_none(), deadline, run));
         audited_txn(line, self.metered_txn(charge, work).await)
     }
 
@@ -267,7 +312,8 @@ impl Accessor {
         self.allow_leases_of_txn(&mut txn, next()).await?;
         self.check_quota_for_txn(&txn, next()).await?;
         let line = self.admit_change(self.draft_of(&txn), next()).await?;
-        let work = pin!(self.shared.router.txn_unless_no_op(txn, no_op_mode, next));
+        let run = |txn| self.shared.router.txn_unless_no_op(txn, no_op_mode, next);
+        let work = pin!(self.run_under_acls(txn, true, next(), run));
         audited_txn(line, self.metered_txn(charge, work).await)
     }
 
@@ -280,7 +326,7 @@ impl Accessor {
         let is_unchecked =
             (self.is_system() && self.audit_log().is_none()) || !self.identifies_clients();
         if is_unchecked && !self.has_quotas() && !self.is_restricted() {
-            return self.shared.router.batch(ops, deadline).await;
+            return self.check_znode_batch(self.authorized_batch(ops, deadline).await);
         }
         // The batch waits once at the cost limits, and each operation counts against the rate limit.
         let sizes = ops.iter().map(size_of_op).sum();
@@ -321,9 +367,9 @@ impl Accessor {
             }
             responses.push(verdict.err());
         }
-        let results = self.shared.router.batch(allowed, deadline).await;
+        let results = self.authorized_batch(allowed, deadline).await;
         charge.finish(results.iter().flatten().map(|it| it.returned_bytes()).sum());
-        let done = lines.into_iter().zip(results);
+        let done = lines.into_iter().zip(self.check_znode_batch(results));
         let mut done = done.map(|(line, result)| audited(line, result));
         let responses = responses.into_iter();
         let responses = responses.map(|refused| match refused {
@@ -335,7 +381,7 @@ impl Accessor {
 
     /// Advances the revision, for a cluster that replaces another store.
     pub async fn skip_to(&self, to: Revision, deadline: Instant) -> Result<Revision, Error> {
-        self.require(ClusterPrivilege::Admin, deadline).await?;
+        self.confirm(ClusterPrivilege::Admin, deadline).await?;
         self.check_primary()?;
         let draft = self.draft("skip_revisions", || to.0.into());
         let line = self.admit_change(draft, deadline).await?;
@@ -356,8 +402,11 @@ impl Accessor {
     /// Discards history up to a revision. Compaction requires its own privilege.
     pub async fn compact(&self, revision: Revision, deadline: Instant) -> Result<(), Error> {
         let line = self.admit_compaction(revision, deadline).await?;
-        let router = self.shared.router.clone();
-        let steps = async move { audited(line, router.compact(revision, deadline).await) };
+        let this = self.clone();
+        let steps = async move {
+            let work = pin!(this.shared.router.compact(revision, deadline));
+            audited(line, this.authorized(AuthAction::Compact, work).await)
+        };
         Completion::new(steps).await
     }
 
@@ -378,18 +427,6 @@ fn size_of_op(op: &Op) -> usize {
     match op {
         Op::Write(write) => write.encoded_len(),
         Op::Get { key } | Op::GetUpTo { key, .. } => key.len(),
-    }
-}
-
-/// Returns the action of a write. A condition reveals the key's state, so it also requires read permission.
-fn of_write(write: &Write) -> AuthAction<'_> {
-    let access = match write.condition {
-        Some(_) => Access::ReadWrite,
-        None => Access::Write,
-    };
-    match &write.action {
-        Some(WriteAction::Txn(txn)) => AuthAction::Txn(txn),
-        _ => AuthAction::Key(access, &write.key),
     }
 }
 
@@ -449,8 +486,16 @@ impl Accessor {
         about: impl FnOnce() -> String,
         deadline: Instant,
     ) -> Result<Option<PendingAuditLine>, PlacementError> {
-        let allowed = self.require(duty, deadline).await;
-        allowed.map_err(|error| PlacementError::Refused(error.to_string()))?;
+        let allowed = match duty {
+            ClusterPrivilege::None | ClusterPrivilege::Status => self.require(duty, deadline).await,
+            ClusterPrivilege::Rebalance | ClusterPrivilege::Admin => {
+                self.confirm(duty, deadline).await
+            }
+        };
+        allowed.map_err(|error| match error.reason {
+            Reason::Unavailable(why) => PlacementError::NotSent(why),
+            _ => PlacementError::Refused(error.to_string()),
+        })?;
         let draft = match duty {
             ClusterPrivilege::Rebalance => self.draft("operate", || about().into()),
             // Queries are not audited, and account changes have their own audit lines.
@@ -471,7 +516,11 @@ impl Accessor {
         self.require(ClusterPrivilege::Rebalance, deadline).await?;
         let draft = self.draft("operate", || format!("{body:?} in group {group}").into());
         let line = self.admit_change(draft, deadline).await?;
-        let work = self.shared.router.call_group(group, body, deadline);
+        let work = pin!(self.shared.router.call_group(group, body, deadline));
+        let work = self.authorized(
+            AuthAction::ClusterPrivilege(ClusterPrivilege::Rebalance),
+            work,
+        );
         Ok(audited(line, work.await))
     }
 }
@@ -544,39 +593,4 @@ unrestricted! {
     async fn node_readiness(deadline: Instant) -> Readiness;
     /// The health of the cluster according to the placement leader.
     async fn health(deadline: Instant) -> HealthSummary;
-}
-
-/// Whether `key` is a znode and `directory` is its directory record. A znode's stat is stored in both records, so read
-/// permission on either one covers it.
-fn is_same_znode(key: &[u8], directory: &[u8]) -> bool {
-    znode::root_of(key).is_some_and(|root| match directory == root {
-        true => key == znode::key(root, b"/"),
-        false => directory.strip_suffix(b"/") == Some(key),
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_two_records_of_one_znode_share_a_permission() {
-        let (root, other) = (znode::root("tree"), znode::root("other"));
-        let paths: [&[u8]; 4] = [b"/", b"/a", b"/a/b", b"/ab"];
-        for path in paths {
-            let key = znode::key(&root, path);
-            for of in paths {
-                let directory = znode::directory(&root, of);
-                assert_eq!(
-                    is_same_znode(&key, &directory),
-                    path == of,
-                    "{key:?} {directory:?}"
-                );
-                assert!(!is_same_znode(&key, &znode::directory(&other, of)));
-                assert!(!is_same_znode(&key, &znode::key(&root, of)));
-            }
-        }
-        assert!(!is_same_znode(b"/a", b"/a/"));
-        assert!(!is_same_znode(b"", b"/"));
-    }
 }

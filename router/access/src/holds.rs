@@ -1,5 +1,7 @@
 //! History holds, and the permission to read below the floor.
 
+use std::pin::pin;
+
 use caucus_accounts::ClusterPrivilege;
 use caucus_api::holds::{BACKUP_HOLD, HistoryHolds, HoldCommand, NewHold};
 use caucus_ring::Revision;
@@ -22,7 +24,7 @@ impl Accessor {
         command: HoldCommand,
         deadline: Instant,
     ) -> Result<HistoryHolds, Error> {
-        self.require(ClusterPrivilege::Admin, deadline).await?;
+        self.confirm(ClusterPrivilege::Admin, deadline).await?;
         let draft = self.draft("hold", || format!("{command:?}").into());
         let line = self.admit_change(draft, deadline).await?;
         let work = self.shared.router.change_holds(command, deadline);
@@ -37,10 +39,14 @@ impl Accessor {
         deadline: Instant,
     ) -> Result<(), Error> {
         let line = self.admit_compaction(revision, deadline).await?;
-        let router = self.shared.router.clone();
+        let this = self.clone();
         let steps = async move {
-            let work = router.raise_floor(revision, is_physical, deadline);
-            audited(line, work.await)
+            let work = pin!(
+                this.shared
+                    .router
+                    .raise_floor(revision, is_physical, deadline)
+            );
+            audited(line, this.authorized(AuthAction::Compact, work).await)
         };
         Completion::new(steps).await
     }
@@ -54,7 +60,10 @@ impl Accessor {
             router.change_holds(restore, deadline).await?;
             discard_unheld(router, revision, deadline).await
         };
-        audited(line, steps.await)
+        audited(
+            line,
+            self.authorized(AuthAction::Compact, pin!(steps)).await,
+        )
     }
 
     /// Returns the revision at which the last full restore began, or 0 if the catalog has recorded none.

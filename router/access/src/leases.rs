@@ -16,6 +16,7 @@
 mod checked;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,6 +37,7 @@ use tokio::time::Instant;
 use self::checked::CheckedGrants;
 use super::AuthAction;
 use super::alarms::StoreEffect;
+use crate::incarnation::ANONYMOUS_INCARNATION;
 use crate::{Accessor, StepDemand, Upkeep};
 
 /// The number of leases whose keys one request reads concurrently.
@@ -136,9 +138,8 @@ impl Accessor {
         let this = self.clone();
         let granting = async move {
             let (router, owner) = (&this.shared.router, this.qualified_user());
-            let granted = router
-                .grant_to(owner.as_deref(), id, ttl_s, name, deadline)
-                .await;
+            let work = pin!(router.grant_to(owner.as_deref(), id, ttl_s, name, deadline));
+            let granted = this.authorized(AuthAction::SignedIn, work).await;
             if let (Some(line), Ok(granted)) = (&mut line, &granted) {
                 line.set_subject(granted.id.to_string().into());
             }
@@ -183,12 +184,15 @@ impl Accessor {
 
     async fn renew_admitted(&self, id: u64, deadline: Instant) -> Result<Duration, LeaseError> {
         self.check_primary()?;
+        let mut action = AuthAction::Lease(id);
         if !self.may_use_all_leases() {
             self.allow_uses(vec![(id, Use::Renew)], deadline)
                 .await?
                 .of(id)?;
+            action = AuthAction::SignedIn;
         }
-        self.shared.router.keep_alive(id, deadline).await
+        let work = pin!(self.shared.router.keep_alive(id, deadline));
+        self.authorized(action, work).await
     }
 
     /// Fails if the principal may not renew one of the leases. Leases of other home groups are renewed regardless.
@@ -200,7 +204,9 @@ impl Accessor {
         self.enter_upkeep(Upkeep::Keepalive, deadline).await?;
         self.check_primary()?;
         if self.may_use_all_leases() {
-            return self.shared.router.keep_all_alive(ids, deadline).await;
+            let action = AuthAction::Lease(ids.first().copied().unwrap_or(0));
+            let work = pin!(self.shared.router.keep_all_alive(ids, deadline));
+            return self.authorized(action, work).await;
         }
         Box::pin(self.check_and_renew(ids, deadline)).await
     }
@@ -224,7 +230,8 @@ impl Accessor {
             let uses = ids.iter().map(|id| (*id, Use::Renew)).collect();
             let checked = self.allow_uses(uses, deadline).await?;
             let ids = checked.0.into_keys().collect();
-            self.shared.router.keep_all_alive(ids, deadline).await
+            let work = pin!(self.shared.router.keep_all_alive(ids, deadline));
+            self.authorized(AuthAction::SignedIn, work).await
         });
         let mut ttls = BTreeMap::new();
         for renewed in join_all(renewals).await {
@@ -238,7 +245,9 @@ impl Accessor {
     pub async fn lease(&self, id: u64, deadline: Instant) -> Result<LeaseStatus, LeaseError> {
         self.enter(AuthAction::SignedIn, deadline).await?;
         self.check_current(deadline).await?;
-        self.shared.router.lease(id, deadline).await
+        let lease = self.shared.router.lease(id, deadline).await;
+        self.check_result(AuthAction::SignedIn, deadline).await?;
+        lease
     }
 
     /// Returns the keys of a lease. The principal needs read permission on all of them.
@@ -278,6 +287,7 @@ impl Accessor {
             .await?;
         let leases = self.shared.router.leases(deadline).await?;
         charge.finish(size_of_val(&leases[..]));
+        self.check_result(AuthAction::SignedIn, deadline).await?;
         if self.may(AuthAction::Range(Access::Read, &[], &[])) {
             return Ok(leases);
         }
@@ -346,7 +356,9 @@ impl Accessor {
     ) -> Result<Revoked, LeaseError> {
         let draft = self.draft("revoke_lease", || id.to_string().into());
         let line = self.admit_change(draft, deadline).await?;
-        let work = self.shared.router.revoke_checked(id, grant, deadline);
+        let action = grant.map_or(AuthAction::Lease(id), |_| AuthAction::SignedIn);
+        let work = pin!(self.shared.router.revoke_checked(id, grant, deadline));
+        let work = self.authorized(action, work);
         crate::audit::audited(line, work.await).inspect(|_| self.uncount_lease(id))
     }
 }
@@ -404,6 +416,8 @@ impl Accessor {
             let ids: Vec<u64> = uses.iter().map(|(id, _)| *id).collect();
             let leases = self.shared.router.leases_by_id(&ids, deadline).await;
             let leases = leases.map_err(not_applied)?.into_iter();
+            let current = self.check_result(AuthAction::SignedIn, deadline).await;
+            current.map_err(not_applied)?;
             let leases: BTreeMap<u64, LeaseStatus> =
                 leases.map(|lease| (lease.id, lease)).collect();
             for chunk in uses.chunks(LOOKUPS_MAX) {
@@ -484,8 +498,12 @@ impl Accessor {
     fn owner_may_write(&self, lease: &LeaseStatus, keys: &[Bytes]) -> bool {
         let owner = self.owner_of(lease);
         let known = self.shared.auth_cache.now();
-        let owner = owner.zip(known.as_deref());
-        let permissions = owner.and_then(|(owner, known)| known.permissions_of(owner));
+        let permissions = known
+            .as_deref()
+            .and_then(|known| match lease.owner_incarnation {
+                Some(ANONYMOUS_INCARNATION) => Some(known.anonymous_permissions().clone()),
+                _ => known.permissions_of(owner?),
+            });
         !lease.is_session
             && permissions.is_none_or(|permissions| {
                 keys.iter().all(|key| permissions.may(Access::Write, key))
@@ -506,7 +524,10 @@ impl Accessor {
     }
 
     pub(crate) fn owns(&self, lease: &LeaseStatus) -> bool {
-        lease.owner.as_deref() == self.user_name() && self.owner_of(lease).is_some()
+        let recorded = lease.owner_incarnation;
+        lease.owner.is_some()
+            && lease.owner.as_deref() == self.user_name()
+            && (recorded.is_none() || recorded == self.own_incarnation())
     }
 
     /// The owner's name, unless the lease belongs to a deleted user of that name.

@@ -12,6 +12,7 @@ mod held;
 mod tests;
 mod usage;
 
+use std::pin::{Pin, pin};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
@@ -117,7 +118,7 @@ impl Accessor {
     #[inline]
     fn user_state(&self) -> Option<(&Arc<UserUsage>, MutexGuard<'_, UsageState>)> {
         let usage = self.caller.usage.as_ref()?;
-        Some((usage, usage.current(&self.shared.auth_cache)))
+        Some((usage, usage.current(&self.shared)))
     }
 
     fn with_scope(mut self, scope: RequestScope) -> Accessor {
@@ -216,7 +217,7 @@ impl Accessor {
     }
 
     fn begin_step(&self, usage: &Arc<UserUsage>, cost: StepCost) -> Result<StepCharge, Error> {
-        let mut state = usage.current(&self.shared.auth_cache);
+        let mut state = usage.current(&self.shared);
         let cost = match &self.request {
             Some(request) => request.pay(usage, &mut state, cost)?,
             None => RequestScope::default().pay(usage, &mut state, cost)?,
@@ -268,13 +269,14 @@ impl Accessor {
 
     /// Authorizes and charges a scan that the node shares between requests. Returns `None` if the user has a cost limit:
     /// the request must then read with its own handle, whose pages are measured and can wait without delaying others.
+    /// The same applies if the ACLs of znodes can restrict the result.
     pub async fn admit_shared_scan(
         &self,
         action: AuthAction<'_>,
         deadline: Instant,
     ) -> Result<Option<StepCharge>, Error> {
         self.allow(action, deadline).await?;
-        if self.has_cost_limit() {
+        if self.has_cost_limit() || self.is_subject_to_acls(action) {
             return Ok(None);
         }
         self.admit_step(StepDemand::Scan, false, deadline)
@@ -286,11 +288,16 @@ impl Accessor {
     pub(crate) async fn metered_txn<F>(
         &self,
         mut charge: StepCharge,
-        work: F,
+        mut work: F,
     ) -> Result<Transacted, Error>
     where
         F: Future<Output = Result<Transacted, Error>> + Unpin,
     {
+        let checked = charge
+            .txn
+            .take()
+            .expect("`enter_txn` has admitted the transaction");
+        let work = pin!(self.authorized_txn_work(checked, Pin::new(&mut work)));
         let usage = self.caller.usage.as_ref();
         let Some(usage) = usage.filter(|it| charge.is_expensive() && it.state().has_shares) else {
             let done = work.await;

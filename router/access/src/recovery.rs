@@ -46,7 +46,8 @@ impl Accessor {
         lost_nodes: Option<BTreeSet<u32>>,
         deadline: Instant,
     ) -> Result<Result<RecoveryReport, RecoveryError>, Error> {
-        self.require(ClusterPrivilege::Admin, deadline).await?;
+        self.confirm_if_possible(ClusterPrivilege::Admin, deadline)
+            .await?;
         let Some(lost_nodes) = lost_nodes else {
             return Ok(self.shared.router.plan_recovery(&groups).await);
         };
@@ -80,7 +81,8 @@ impl Accessor {
         node: u32,
         deadline: Instant,
     ) -> Result<Result<(), String>, Error> {
-        self.require(ClusterPrivilege::Admin, deadline).await?;
+        self.confirm_if_possible(ClusterPrivilege::Admin, deadline)
+            .await?;
         let draft = self.draft("discard_set_aside", || json!({ "node": node }));
         let line = self.admit_change(draft, deadline).await?;
         // A client that disconnects does not suppress the audit line.

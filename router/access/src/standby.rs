@@ -171,7 +171,7 @@ impl Accessor {
         revision: Option<Revision>,
         deadline: Instant,
     ) -> Result<(), Error> {
-        self.allow_standby(deadline).await?;
+        self.confirm(ClusterPrivilege::Admin, deadline).await?;
         let (router, name) = (&self.shared.router, format!("standby-{standby:016x}"));
         let holds = router.holds(deadline).await?;
         let exists = holds.get(&name).is_some();
@@ -201,7 +201,7 @@ impl Accessor {
         outcome: fn(&E) -> Outcome,
         deadline: Instant,
     ) -> Result<Result<T, E>, Error> {
-        self.allow_standby(deadline).await?;
+        self.confirm(ClusterPrivilege::Admin, deadline).await?;
         let draft = self.draft(did, || about);
         let line = self.admit_change(draft, deadline).await?;
         let done = step.await.map_err(|error| {

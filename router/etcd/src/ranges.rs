@@ -89,6 +89,8 @@ impl EtcdServices {
         if let Some(Ok(response)) = &answer {
             charge.finish(response.len());
         }
+        let allowed = self.accessor.check_result(action, call_deadlines.next());
+        allowed.await.map_err(refused)?;
         answer.unwrap_or_else(|| Err(Status::deadline_exceeded("context deadline exceeded")))
     }
 }

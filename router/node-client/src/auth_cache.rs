@@ -1,13 +1,14 @@
 //! This node's cache of users and roles.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use caucus_accounts::{Accounts, AccountsDelta, EffectivePermissions};
 use caucus_metrics::BackgroundTask;
-use caucus_sync::{ArcSwapOption, Guard, RwLock, watch};
+use caucus_peer::AccountsFloor;
+use caucus_sync::{ArcSwapOption, Guard, PublishedU64, RwLock, watch};
 use futures::future::BoxFuture;
 use prost::Message;
 use tokio::sync::Mutex;
@@ -39,6 +40,11 @@ struct Inner {
     /// The highest version known to exist.
     reported: watch::Sender<u64>,
     source: AccountsSource,
+    floor: AccountsFloor,
+    /// The highest floor that `known` satisfies: its version, unless a recovery of the placement group has lost later ones.
+    enforced: PublishedU64,
+    /// Notified after each change of `enforced`.
+    advanced: watch::Sender<()>,
     /// The start time of the last successful on-demand refresh. Locked while a refresh is in flight.
     last_refresh: Mutex<Option<Instant>>,
     /// Held while a new version is installed.
@@ -52,6 +58,7 @@ struct Inner {
 pub struct AuthSnapshot {
     accounts: Accounts,
     permissions: RwLock<HashMap<Box<str>, Arc<EffectivePermissions>>>,
+    anonymous: OnceLock<Arc<EffectivePermissions>>,
     is_restored: bool,
 }
 
@@ -64,6 +71,12 @@ impl AuthSnapshot {
     /// Returns the users and roles.
     pub fn accounts(&self) -> &Accounts {
         &self.accounts
+    }
+
+    /// Returns the permissions of a client of an anonymous network.
+    pub fn anonymous_permissions(&self) -> &Arc<EffectivePermissions> {
+        let compute = || Arc::new(self.accounts.anonymous_permissions());
+        self.anonymous.get_or_init(compute)
     }
 
     /// Returns a user's permissions, or `None` if the user does not exist.
@@ -83,11 +96,19 @@ impl AuthSnapshot {
 impl AuthCache {
     /// Creates a cache that loads from the placement group. The caller must run [`follow`](Self::follow).
     pub fn new(source: AccountsSource) -> AuthCache {
+        AuthCache::with_floor(source, AccountsFloor::default())
+    }
+
+    /// Like [`new`](Self::new), for a node whose links announce newer versions.
+    pub fn with_floor(source: AccountsSource, floor: AccountsFloor) -> AuthCache {
         AuthCache {
             shared: Arc::new(Inner {
                 known: ArcSwapOption::empty(),
                 reported: watch::Sender::new(0),
                 source,
+                floor,
+                enforced: PublishedU64::default(),
+                advanced: watch::Sender::new(()),
                 last_refresh: Mutex::new(None),
                 taking: caucus_sync::Mutex::default(),
                 changed: watch::Sender::new(()),
@@ -109,6 +130,32 @@ impl AuthCache {
         self.shared.known.load()
     }
 
+    /// Returns the version that the cache enforces. A later call of [`now`](Self::now) returns accounts that are at least as new.
+    #[inline]
+    pub fn enforced(&self) -> u64 {
+        self.shared.enforced.get()
+    }
+
+    /// Whether the node has heard of a version that the cache lacks (router/protocols/revocation.md).
+    #[inline]
+    pub fn is_behind(&self) -> bool {
+        self.shared.floor.get() > self.enforced()
+    }
+
+    /// Waits until the cache has the version that the node had heard of at the first poll.
+    pub async fn caught_up(&self) {
+        let (mut advanced, floor) = (self.shared.advanced.subscribe(), self.shared.floor.get());
+        // `self` holds the sender.
+        _ = advanced.wait_for(|()| self.enforced() >= floor).await;
+    }
+
+    /// Installs the complete accounts of another node if they are newer. Has no effect before the placement group's first response.
+    pub fn adopt(&self, delta: AccountsDelta) {
+        if delta.has_header() && self.received().is_some() {
+            self.take(delta, 0);
+        }
+    }
+
     /// Subscribes to the versions that the placement group sends.
     pub fn subscribe(&self) -> watch::Receiver<()> {
         self.shared.changed.subscribe()
@@ -118,11 +165,22 @@ impl AuthCache {
     pub fn restore(&self, accounts: Accounts) {
         let _taking = self.shared.taking.lock();
         if self.received().is_none() {
+            let version = accounts.version();
             self.shared.known.store(Some(Arc::new(AuthSnapshot {
                 accounts,
                 permissions: RwLock::default(),
+                anonymous: OnceLock::new(),
                 is_restored: true,
             })));
+            self.set_enforced(version);
+        }
+    }
+
+    /// The caller holds `taking`.
+    fn set_enforced(&self, version: u64) {
+        if version != self.enforced() {
+            self.shared.enforced.set(version);
+            self.shared.advanced.send_replace(());
         }
     }
 
@@ -166,11 +224,13 @@ impl AuthCache {
     async fn fetch_changes(&self, wait: Duration) -> bool {
         let known = self.received();
         let version = known.map_or(0, |known| known.accounts.version());
+        // The leader confirms its leadership after this, so a higher floor than its version is one that a recovery has lost.
+        let floor = self.shared.floor.get();
         let response = (self.shared.source)(version, wait).await;
         // Decoding from a slice copies the fields. Each bucket could otherwise pin another response.
         match response.map(|encoded| AccountsDelta::decode(&encoded[..])) {
             Ok(Ok(delta)) if delta.has_header() => {
-                self.take(delta);
+                self.take(delta, floor);
                 return true;
             }
             Ok(Ok(_) | Err(_)) => BackgroundTask::Accounts.failed("the response is malformed"),
@@ -179,28 +239,34 @@ impl AuthCache {
         false
     }
 
-    /// Installs an update if it is newer. An update contains at least all changes since a cached version.
-    fn take(&self, delta: AccountsDelta) {
+    /// Installs an update if it is newer. An update contains at least all changes since a cached version, and satisfies
+    /// `floor` even with a lower version.
+    fn take(&self, delta: AccountsDelta, floor: u64) {
         let _taking = self
             .shared
             .taking
             .lock()
             .expect("the mutex is not poisoned");
         let before = self.received();
+        let satisfied = before.as_ref().map_or(0, |_| self.enforced());
+        let (version, satisfied) = (delta.version(), satisfied.max(floor));
         if before
             .as_ref()
-            .is_some_and(|before| before.accounts.version() >= delta.version())
+            .is_some_and(|before| before.accounts.version() >= version)
         {
-            return;
+            return self.set_enforced(satisfied);
         }
         let mut accounts = before.map_or_else(Accounts::default, |before| before.accounts.clone());
         accounts.take(delta);
         let known = AuthSnapshot {
             accounts,
             permissions: RwLock::default(),
+            anonymous: OnceLock::new(),
             is_restored: false,
         };
         self.shared.known.store(Some(Arc::new(known)));
+        self.set_enforced(satisfied.max(version));
+        self.shared.floor.raise(version);
         self.shared.changed.send_replace(());
     }
 
@@ -270,6 +336,24 @@ mod tests {
         assert_eq!(users(), "c");
         auth_cache.restore(stored);
         assert_eq!(users(), "c");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_confirmed_response_satisfies_a_floor_that_a_recovery_has_lost() {
+        let (accounts, floor) = (Mutex::default(), AccountsFloor::default());
+        let version = add(&accounts, "a");
+        let source: AccountsSource = Arc::new(move |since, _wait| {
+            let delta = accounts.lock().unwrap().delta(since).encode_to_vec();
+            Box::pin(async move { Ok(delta.into()) })
+        });
+        let auth_cache = AuthCache::with_floor(source, floor.clone());
+        assert!(auth_cache.refresh(Instant::now() + WAIT).await);
+        assert_eq!((floor.get(), auth_cache.enforced()), (version, version));
+        floor.raise(version + 5);
+        assert!(auth_cache.is_behind());
+        sleep(PAUSE).await;
+        assert!(auth_cache.refresh(Instant::now() + WAIT).await);
+        assert!(!auth_cache.is_behind());
     }
 
     #[tokio::test(start_paused = true)]

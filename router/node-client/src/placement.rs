@@ -140,6 +140,11 @@ impl PlacementClient {
         self.shared.peers.fence().subscribe().borrow().len()
     }
 
+    /// Calls [`AccountsFloor::rejects`](caucus_peer::AccountsFloor::rejects) on this node's floor.
+    pub fn is_outdated(&self, auth_version: u64) -> bool {
+        self.shared.peers.accounts_floor().rejects(auth_version)
+    }
+
     /// Registers the node's own replica, whose vote is attached to every later oracle request. Only the first call has an
     /// effect.
     pub fn set_local(&self, local: impl LocalPlacement) {

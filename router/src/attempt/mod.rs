@@ -24,7 +24,7 @@ use crate::completion::is_completing;
 use crate::failure_streak::TrackedKind;
 use crate::retry::{AttemptError, Retry, RetryStep};
 use crate::route::{GroupRoute, RoutingTable};
-use crate::{Error, Router, trace};
+use crate::{Error, Reason, Router, authorization, trace};
 
 /// The destination of a request.
 #[derive(Clone, Copy)]
@@ -276,6 +276,7 @@ impl Router {
             at_least: at_least.max(self.highest().0),
             deadline_ms: u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1),
             rules_version: table.map().rules().version(),
+            auth_version: authorization::auth_version(body),
             timed_from_us: trace::timed_from_us(),
             body: Some(body.clone()),
             ..Request::default()
@@ -348,10 +349,14 @@ impl Router {
                 .and_then(|sent| pollers_of(sent, body, &error));
             let is_unavailable =
                 matches!(error, AttemptError::Failure(Failure::Unavailable { .. }));
+            let denial = error.is_outdated_accounts().then(authorization::denial);
             retry.set_completing(is_completing());
             let mut step = retry.step(error, Instant::now(), deadline);
             if is_unavailable && let Some(refusal) = self.shared.following.load_full() {
                 step = retry.refuse_write(step, &refusal);
+            }
+            if let Some(denial) = denial.flatten() {
+                step = retry.give_up(Reason::Denied(denial));
             }
             let is_unknown = retry.is_unknown();
             let is_gone = match target {

@@ -106,6 +106,7 @@ impl Client {
             return Ok(None);
         }
         charge.finish_scan(listed.names.len(), listed.scanned_bytes);
+        self.accessor.check_result(action, deadline).await?;
         if !self.may_read(&listed.acl) {
             return Err(Code::NoAuth.into());
         }

@@ -56,7 +56,13 @@ impl Lessor {
         let this = self.clone();
         tokio::spawn(async move {
             let _permit = permit;
-            let response = this.respond(call, no_op_mode, rules_version, arrived, deadline);
+            let response = this.respond(
+                call,
+                (no_op_mode, caller.auth_version),
+                rules_version,
+                arrived,
+                deadline,
+            );
             let answered = timeout_at(deadline, response).await;
             let late = Err(Failure::Deadline { unknown: true });
             let body = match answered.unwrap_or(late) {
@@ -151,7 +157,7 @@ impl Lessor {
     async fn respond(
         self: &Arc<Self>,
         call: Call,
-        no_op_mode: NoOpMode,
+        (no_op_mode, auth_version): (NoOpMode, u64),
         rules_version: u64,
         arrived: Instant,
         deadline: Instant,
@@ -163,7 +169,8 @@ impl Lessor {
             _ => self.replica.confirm().await?,
         };
         self.await_turn(&call, deadline).await?;
-        // Check again: the leases may have moved before the confirmation.
+        // Check again: the leases may have moved before the confirmation, and its responses may announce newer accounts.
+        self.replica.check_accounts(auth_version)?;
         self.check(&call, rules_version)?;
         let (response, request) = match &call {
             // The store that this cluster follows would not honor the keepalive.
@@ -188,11 +195,17 @@ impl Lessor {
                     id: *id,
                     ..CheckedLease::default()
                 };
-                (self.revoke(term, lease, no_op_mode, deadline).await?, 1)
+                (
+                    self.revoke(term, lease, (no_op_mode, auth_version), deadline)
+                        .await?,
+                    1,
+                )
             }
-            Call::RevokeChecked(lease) => {
-                (self.revoke(term, *lease, no_op_mode, deadline).await?, 1)
-            }
+            Call::RevokeChecked(lease) => (
+                self.revoke(term, *lease, (no_op_mode, auth_version), deadline)
+                    .await?,
+                1,
+            ),
             Call::Attached(request) => {
                 return self.committed_keys(request).await.map(ReplyBody::Attached);
             }

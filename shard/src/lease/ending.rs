@@ -46,7 +46,10 @@ type BegunLease = (u64, Lease);
 pub(crate) enum EndCause {
     Expiry,
     /// A client revokes a single lease. Only a 0.6.0 router that has no map yet omits the request ID.
-    Revocation(Option<RequestId>),
+    Revocation {
+        request: Option<RequestId>,
+        auth_version: u64,
+    },
 }
 
 /// The entry with which a lease began to end.
@@ -94,9 +97,12 @@ impl Lessor {
         deadline: Instant,
     ) -> Result<Option<RangeInclusive<u64>>, Failure> {
         let (mut by_steps, mut first_step) = (false, None);
-        let (mut request, awaits_copies) = match cause {
-            EndCause::Expiry => (None, false),
-            EndCause::Revocation(request) => (request, true),
+        let (mut request, auth_version, awaits_copies) = match cause {
+            EndCause::Expiry => (None, 0, false),
+            EndCause::Revocation {
+                request,
+                auth_version,
+            } => (request, auth_version, true),
         };
         let has_id = request.is_some();
         loop {
@@ -122,6 +128,7 @@ impl Lessor {
             let done = match request {
                 Some(request) => {
                     let first = unless_ending((id, grant), first);
+                    let txns = txns.clone().authorized_by(auth_version);
                     txns.run_lease_request(first, (id, request), term, deadline)
                         .await?
                 }

@@ -24,12 +24,16 @@ impl Lessor {
         self: &Arc<Self>,
         term: u64,
         lease: CheckedLease,
-        no_op_mode: NoOpMode,
+        (no_op_mode, auth_version): (NoOpMode, u64),
         deadline: Instant,
     ) -> Result<ReplyBody, Failure> {
         let (id, mut deletion) = (lease.id, None);
         if let Some(grant) = self.claim(term, id, lease.grant).await? {
-            let (this, cause) = (self.clone(), EndCause::Revocation(lease.request));
+            let this = self.clone();
+            let cause = EndCause::Revocation {
+                request: lease.request,
+                auth_version,
+            };
             let ending = tokio::spawn(async move {
                 let ended = this.end(term, &[(id, grant)], cause, deadline).await;
                 this.release(term, id, grant);

@@ -66,6 +66,8 @@ pub struct ShardParts {
     pub clock: MonotonicClock,
     /// The stream of cluster maps.
     pub maps: watch::Receiver<Option<Arc<ClusterMap>>>,
+    /// The highest accounts version that the node has heard of.
+    pub accounts_floor: caucus_peer::AccountsFloor,
     /// The options of all groups.
     pub options: Options,
     /// Stops all tasks.
@@ -304,6 +306,7 @@ impl Shard {
             idempotency_clock: Mutex::new(time),
             sent_move: Mutex::default(),
             maps: self.inner.parts.maps.clone(),
+            accounts_floor: self.inner.parts.accounts_floor.clone(),
             meters: self.inner.meters.clone(),
             throttle: self.inner.throttle.clone(),
             simulated_scan_time: options.simulated_scan_time,
@@ -472,6 +475,9 @@ impl Shard {
         let Some(handle) = replicas.get(&request.group) else {
             return caller.fail(Failure::NoReplica);
         };
+        if let Err(failure) = handle.replica.check_accounts(request.auth_version) {
+            return caller.fail(failure);
+        }
         let leadership = handle.replica.group.leadership();
         let deadline = caller.arrived + requests::timeout_of(&request);
         let no_op_mode = request.no_op_mode();

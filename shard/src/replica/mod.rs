@@ -12,6 +12,7 @@ use caucus_api::placement::CopyReport;
 use caucus_api::shard::Command;
 use caucus_api::{CommandBody, Failure};
 use caucus_engine::{Engine, SpaceState};
+use caucus_peer::AccountsFloor;
 use caucus_raft::{Group, Leadership, Reply, run_blocking};
 use caucus_ring::{ClusterMap, FormatLevel};
 use caucus_state::changes::removed_through;
@@ -40,6 +41,8 @@ pub(crate) struct LocalReplica {
     pub(crate) sent_move: Mutex<CopyReport>,
     pub(crate) maps: watch::Receiver<Option<Arc<ClusterMap>>>,
     /// Shared by all groups of the node.
+    pub(crate) accounts_floor: AccountsFloor,
+    /// Shared by all groups of the node.
     pub(crate) meters: Arc<Meters>,
     /// Shared by all groups of the node.
     pub(crate) throttle: Arc<Throttle>,
@@ -51,6 +54,14 @@ impl LocalReplica {
     /// Confirms the leadership with a quorum, and returns the term. All entries of earlier leaders are applied afterwards.
     pub(crate) async fn confirm(&self) -> Result<u64, Failure> {
         Ok(self.group.confirm().await.map_err(confirm_failure)?.term)
+    }
+
+    /// Fails if outdated accounts have authorized a request (router/protocols/revocation.md).
+    pub(crate) fn check_accounts(&self, auth_version: u64) -> Result<(), Failure> {
+        if self.accounts_floor.rejects(auth_version) {
+            return Err(Failure::outdated_accounts());
+        }
+        Ok(())
     }
 
     pub(crate) fn move_progress(&self) -> MutexGuard<'_, CopyReport> {

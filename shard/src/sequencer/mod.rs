@@ -241,6 +241,9 @@ impl Sequencer {
 
     /// Gets revisions for a batch and proposes it.
     async fn sequence(&mut self, term: u64, mut jobs: Vec<WriteJob>, slot: Slot) {
+        if self.reject_outdated(&mut jobs) && jobs.is_empty() {
+            return;
+        }
         let now = Instant::now();
         jobs.iter_mut().for_each(|job| job.caller.taken(now));
         if !jobs.iter().any(WriteJob::needs_revision) {
@@ -271,6 +274,15 @@ impl Sequencer {
             jobs = Box::pin(self.let_commits_overtake(term, jobs)).await;
         }
         self.propose(term, jobs, granted, Some(slot)).await;
+    }
+
+    /// Rejects the writes that outdated accounts have authorized, and returns whether there were any.
+    fn reject_outdated(&self, jobs: &mut Vec<WriteJob>) -> bool {
+        let (floor, count) = (&self.replica.accounts_floor, jobs.len());
+        for job in jobs.extract_if(.., |job| floor.rejects(job.caller.auth_version)) {
+            job.caller.fail(Failure::outdated_accounts());
+        }
+        jobs.len() < count
     }
 
     /// Proposes the steps that need no revision ahead of their batch, if the oracle is slow.
@@ -410,8 +422,10 @@ impl Sequencer {
             }
             let leadership = self.replica.group.leadership();
             let leads = leadership.here && leadership.term == term;
+            // The oracle's response may have announced newer accounts. A smaller batch needs another grant.
+            let is_intact = !self.reject_outdated(jobs);
             match granted {
-                Ok(Some(first)) if leads => {
+                Ok(Some(first)) if leads && is_intact => {
                     self.replica
                         .meters
                         .oracle_request_seconds

@@ -234,7 +234,10 @@ async fn a_revocation_fails_if_its_lease_has_moved_since_begin() {
         let (source, lessor) = (shard.published(1), shard.lessor(1));
         let leases = [(id, source.leases().get(id).unwrap().grant)];
         let request = cluster.revocation(id).request;
-        let cause = EndCause::Revocation(request.filter(|_| has_id));
+        let cause = EndCause::Revocation {
+            request: request.filter(|_| has_id),
+            auth_version: 0,
+        };
         let term = cluster.group(1, 1).leadership().term;
         let deadline = Instant::now() + Duration::from_secs(600);
         let mut revocation = Box::pin(lessor.end(term, &leases, cause, deadline));

@@ -275,6 +275,7 @@ impl TestShardCluster {
                 Arc::new(move || Duration::from_millis(clock.load(Ordering::Relaxed)))
             },
             maps: self.map.subscribe(),
+            accounts_floor: peers.accounts_floor().clone(),
             options: self.options.clone(),
             shutdown: stop.clone(),
         });

@@ -67,6 +67,8 @@ pub(crate) struct TxnCoordinator {
     scanned_bytes: Option<Arc<AtomicU64>>,
     /// Whether the handle's reads use the liveness lane.
     is_liveness: bool,
+    /// The [`Caller::auth_version`] with which the handle proposes a request's decisive entry.
+    auth_version: u64,
 }
 
 struct Inner {
@@ -115,6 +117,7 @@ impl TxnCoordinator {
             }),
             scanned_bytes: None,
             is_liveness: false,
+            auth_version: 0,
         }
     }
 
@@ -124,6 +127,15 @@ impl TxnCoordinator {
             parts: self.parts.clone(),
             scanned_bytes: Some(Arc::default()),
             is_liveness: false,
+            auth_version: 0,
+        }
+    }
+
+    /// Returns a handle whose decision, or whose first step of a revocation, fails if the request's accounts are outdated.
+    pub(crate) fn authorized_by(self, auth_version: u64) -> TxnCoordinator {
+        TxnCoordinator {
+            auth_version,
+            ..self
         }
     }
 
@@ -206,7 +218,10 @@ impl TxnCoordinator {
     /// Queues the write that `job` builds for a local caller, and waits for its result.
     async fn submit(&self, job: impl FnOnce(Caller) -> WriteJob) -> Result<ReplyBody, Failure> {
         let (caller, response) = Caller::here();
-        let job = job(caller);
+        let mut job = job(caller);
+        if matches!(job.step, None | Some(Step::Settle { .. })) {
+            job.caller.auth_version = self.auth_version;
+        }
         // Wait for queue space, because the step finishes work that is already in the state.
         let sent = timeout_at(job.deadline, self.parts.writes.lane(&job).send(job)).await;
         if !matches!(sent, Ok(Ok(()))) {

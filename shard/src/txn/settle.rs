@@ -59,7 +59,7 @@ impl TxnCoordinator {
             let busy = Failure::Busy("cross-group transactions".to_owned());
             return job.caller.fail(busy);
         };
-        let this = self.metered();
+        let this = self.metered().authorized_by(job.caller.auth_version);
         tokio::spawn(async move {
             let begun = Instant::now();
             if job.deadline <= begun {

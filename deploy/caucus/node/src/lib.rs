@@ -13,6 +13,7 @@
 //!
 //! Files, the client port, metrics and signals belong to the process and are not handled here.
 
+mod accounts;
 mod activity;
 mod catch_up;
 mod consistency;
@@ -41,6 +42,7 @@ mod topology;
 pub use activity::ActivityChannel;
 pub use consistency::{ConsistencyOptions, describe as describe_metrics};
 pub use disk::DiskUsage;
+pub use last_known::is_authentication_disabled;
 pub use observer::{GroupUsage, NodeObserver, ReportedState};
 pub use parts::{AutoRejoin, Error, NodeHooks, NodeParts, NodeSettings, RandomSource};
 pub use running::RunningNode;

@@ -12,7 +12,10 @@ use caucus_api::placement::{
 use caucus_api::shard::EarlyGrant;
 use caucus_api::{PlacementRequestBody, PlacementResponseBody};
 use caucus_metrics::BackgroundTask;
-use caucus_node_client::{AuthCache, LocalPlacement, PlacementClient, PlacementError};
+use caucus_node_client::{
+    AccountsSource, AuthCache, LocalPlacement, PlacementClient, PlacementError,
+};
+use caucus_peer::AccountsFloor;
 use caucus_placement::Placement;
 use caucus_ring::NodeId;
 use caucus_shard::{AdaptiveTimeout, PlacementReporter, RevisionSource};
@@ -85,8 +88,9 @@ pub(crate) fn auth_cache(
     node: NodeId,
     proxy: Arc<PlacementProxy>,
     last_known: Arc<LastKnown>,
+    floor: AccountsFloor,
 ) -> AuthCache {
-    AuthCache::new(Arc::new(move |version, wait| {
+    let source: AccountsSource = Arc::new(move |version, wait| {
         let (proxy, last_known) = (proxy.clone(), last_known.clone());
         Box::pin(async move {
             // The request acknowledges `version`.
@@ -103,7 +107,8 @@ pub(crate) fn auth_cache(
                 }),
             }
         })
-    }))
+    });
+    AuthCache::with_floor(source, floor)
 }
 
 /// The node's interface to the placement group.

@@ -230,6 +230,7 @@ async fn start(
     shutdown: &CancellationToken,
 ) -> Result<Arc<Placement>, Error> {
     let (machine, view) = caucus_placement::machine();
+    view.announce_accounts(context.peers.accounts_floor().clone());
     let (settings, host) = (&context.settings, &context.host);
     let group = host.start(GROUP, replica, Box::new(machine)).await?;
     let voters = settings.voters.clone();

@@ -23,7 +23,8 @@ use crate::dispatch::Dispatch;
 use crate::placement_replica::{self, PlacementLifecycle};
 use crate::reports::Reporter;
 use crate::{
-    ActivityChannel, Error, NodeObserver, NodeParts, ProbeChannel, Serving, placement, topology,
+    ActivityChannel, Error, NodeObserver, NodeParts, ProbeChannel, Serving, accounts, placement,
+    topology,
 };
 
 /// The maximum number of inbound links from other nodes.
@@ -135,7 +136,8 @@ impl RunningNode {
     pub fn serve(&self, node: NodeId) -> Result<Serving, Error> {
         let (context, maps) = (&self.context, Maps::after_restart(self.stored_map()));
         let (proxy, last_known) = (context.proxy.clone(), context.last_known.clone());
-        let auth_cache = placement::auth_cache(node, proxy, last_known);
+        let floor = context.peers.accounts_floor().clone();
+        let auth_cache = placement::auth_cache(node, proxy, last_known, floor);
         self.connect_last_known(node, &maps, &auth_cache);
         let (book, peers) = (context.book.clone(), context.peers.clone());
         context.spawn(maps.clone().follow(context.client.clone()));
@@ -150,6 +152,7 @@ impl RunningNode {
         };
         context.spawn(lifecycle.follow());
         context.spawn(auth_cache.clone().follow());
+        context.spawn(accounts::catch_up(context.clone(), auth_cache.clone()));
         let checker = Checker::new(context.clone(), shard.clone(), maps.clone());
         self.dispatch.set_checker(&checker);
         context.spawn(checker.clone().run());
@@ -253,6 +256,7 @@ impl RunningNode {
             activations: context.proxy.clone(),
             clock: monotonic(),
             maps: maps.subscribe(),
+            accounts_floor: context.peers.accounts_floor().clone(),
             options: caucus_shard::Options {
                 unix_ms: Some(context.settings.router.unix_ms),
                 ..context.settings.shard.clone()

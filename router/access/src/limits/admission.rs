@@ -8,6 +8,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::demand::{MeteredResult, StepCost};
 use super::usage::{RESERVE_UNIT_BYTES, UsageState, UserLimit, UserUsage};
+use crate::revocation::CheckedTxn;
 
 /// The maximum number of steps in each queue of a user.
 pub(super) const WAITING_MAX: usize = 1024;
@@ -82,6 +83,8 @@ pub struct StepCharge {
     pub(super) may_continue: bool,
     /// Whether the step has been queued, which outdates its permission check.
     pub(crate) has_waited: bool,
+    /// Set if the step is a transaction.
+    pub(crate) txn: Option<CheckedTxn>,
 }
 
 impl StepCharge {
@@ -103,6 +106,7 @@ impl StepCharge {
             started: None,
             may_continue: false,
             has_waited: false,
+            txn: None,
         };
         charge.pass_open_queues(state);
         charge

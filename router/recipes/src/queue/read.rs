@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use caucus_access::Accessor;
+use caucus_access::{Accessor, AuthAction};
 use caucus_api::shard::{Item, RangeRead};
 use caucus_api::txn::{TxnBuilder, below};
 use caucus_ring::Revision;
@@ -65,7 +65,14 @@ pub(crate) async fn read_current(
     };
     let current = match read_if_within(accessor, queue, limit, deadline).await? {
         Some(current) => current,
-        None => read_shared(&accessor.as_system(), queue, deadline).await?,
+        None => {
+            let shared = read_shared(&accessor.as_system(), queue, deadline).await?;
+            let read = read_sample(queue).build();
+            accessor
+                .check_result(AuthAction::Txn(&read), deadline)
+                .await?;
+            shared
+        }
     };
     accessor.check_current(deadline).await?;
     Ok(current)

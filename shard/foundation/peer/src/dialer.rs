@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::frame::{read_head, read_rest, write_frame};
 use crate::recipient::Recipients;
-use crate::{Fence, Frame, Hello, Net, Service, Socket};
+use crate::{AccountsFloor, Fence, Frame, Hello, Net, Service, Socket};
 
 /// Options of the dialing side.
 #[derive(Debug, Clone)]
@@ -61,6 +61,7 @@ pub(crate) struct PeerDialer {
     pub(crate) cluster_id: OnceLock<Bytes>,
     pub(crate) accepts_previous_release: AtomicBool,
     pub(crate) fence: Fence,
+    pub(crate) accounts_floor: AccountsFloor,
     pub(crate) recipients: Recipients,
     pub(crate) options: PeersOptions,
 }
@@ -79,6 +80,13 @@ impl PeerDialer {
             self.hello.oldest_version
         } else {
             self.hello.protocol_version
+        }
+    }
+
+    /// Adopts a peer's floor. An unregistered node may have reached another cluster, and loads the accounts after it registers.
+    pub(crate) fn learn_accounts_floor(&self, version: u64) {
+        if self.cluster_id.get().is_some() {
+            self.accounts_floor.raise(version);
         }
     }
 

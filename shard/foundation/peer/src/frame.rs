@@ -46,7 +46,8 @@ pub enum Service {
     RaftReadIndex = 7,
     /// Checks whether a Raft replica has an empty log.
     RaftBlank = 8,
-    /// As the first frame, a request for a relayed connection, or a probe. On a link, a ping or a check of the recipient.
+    /// As the first frame, a request for a relayed connection, or a probe. On a link, a ping, a check of the recipient or an
+    /// announcement of the [`AccountsFloor`](crate::AccountsFloor).
     Relay = 9,
     /// Requests to data groups.
     Shard = 16,

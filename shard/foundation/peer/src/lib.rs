@@ -45,6 +45,7 @@
 //! Invariants: the frames of a link arrive in queue order; queues, frames and connection attempts are bounded; a link
 //! that loses a frame is closed; a received frame pins at most 16 times its size.
 
+mod accounts_floor;
 mod batching;
 mod dialer;
 mod error;
@@ -64,6 +65,7 @@ mod relay;
 mod resolver;
 mod server;
 
+pub use accounts_floor::AccountsFloor;
 pub use batching::Batching;
 pub use dialer::PeersOptions;
 pub use error::{CallError, Gone};

@@ -12,7 +12,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::frame::{HELLO_BYTES_MAX, make_room};
 use crate::overdue::Overdue;
-use crate::{Batching, FRAME_BYTES_MAX, Frame, Gone, Hello, Socket};
+use crate::{AccountsFloor, Batching, FRAME_BYTES_MAX, Frame, Gone, Hello, Socket};
 
 /// The maximum number of frames in the send queue of a link.
 const QUEUE_FRAMES_MAX: usize = 8192;
@@ -70,10 +70,11 @@ pub struct Link {
 
 impl Link {
     /// Starts the reader and writer tasks of a socket. `on_frame` receives every frame in order and must not block;
-    /// returning `false` closes the link. `on_end` runs once, after the last frame.
+    /// returning `false` closes the link. `on_end` runs once, after the last frame. The link announces `floor`.
     pub(crate) fn start<F, E>(
         socket: Box<dyn Socket>,
         end: LinkEnd,
+        floor: AccountsFloor,
         mut on_frame: F,
         on_end: E,
     ) -> Arc<Link>
@@ -101,7 +102,7 @@ impl Link {
         };
         tokio::spawn(async move {
             let _close = stop.clone().drop_guard();
-            stop.run_until_cancelled(write_frames(writer, waiting, response))
+            stop.run_until_cancelled(write_frames(writer, waiting, response, floor))
                 .await;
         });
         let reading = link.clone();
@@ -209,10 +210,12 @@ async fn write_frames(
     mut socket: WriteHalf<Box<dyn Socket>>,
     mut queue: mpsc::Receiver<Frame>,
     response: Option<Arc<Overdue>>,
+    floor: AccountsFloor,
 ) {
     let mut frames = Vec::with_capacity(WRITE_FRAMES_MAX);
     let mut out = BytesMut::new();
     let mut batching = Batching::default();
+    let mut announced = 0;
     while queue.recv_many(&mut frames, WRITE_FRAMES_MAX).await > 0 {
         batching.collect().await;
         while frames.len() < WRITE_FRAMES_MAX
@@ -221,6 +224,7 @@ async fn write_frames(
             frames.push(frame);
         }
         batching.record(frames.len());
+        floor.announce(&mut announced, &mut frames);
         if let Some(response) = &response {
             response.expect();
         }
@@ -359,7 +363,13 @@ mod tests {
     async fn a_link_is_congested_until_its_peer_reads() {
         let (ours, mut theirs) = tokio::io::duplex(64);
         let end = LinkEnd::Dialing(Arc::default());
-        let link = Link::start(Box::new(ours), end, |_, _| true, || ());
+        let link = Link::start(
+            Box::new(ours),
+            end,
+            AccountsFloor::default(),
+            |_, _| true,
+            || (),
+        );
         // The writer takes the first frame, and blocks.
         for _ in 0..=CONGESTED_FRAMES_MIN {
             assert!(!link.is_congested());
@@ -381,7 +391,13 @@ mod tests {
             head: BytesMut::new(),
             hello_deadline: Instant::now() + HELLO_TIMEOUT,
         };
-        let link = Link::start(Box::new(ours), end, |_, _| true, || ());
+        let link = Link::start(
+            Box::new(ours),
+            end,
+            AccountsFloor::default(),
+            |_, _| true,
+            || (),
+        );
         theirs.write_all(&[99, 0, 0, 0]).await.unwrap();
         tokio::time::sleep(HELLO_TIMEOUT / 2).await;
         theirs.write_all(&[0; 20]).await.unwrap();
@@ -398,6 +414,7 @@ mod tests {
         let _link = Link::start(
             Box::new(ours),
             end,
+            AccountsFloor::default(),
             move |_, frame| sender.send(frame).is_ok(),
             || (),
         );

@@ -12,13 +12,16 @@ use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::accounts_floor::announced_version;
 use crate::dialer::PeerDialer;
 use crate::lane::Calls;
 use crate::link::{LinkEnd, WrongPort};
 use crate::mismatch::LastMismatch;
 use crate::path_state::{Paths, PeerPath, Via};
 use crate::recipient::Recipients;
-use crate::{CallError, Fence, Frame, Hello, Lane, Link, Net, PeersOptions, Service, Socket};
+use crate::{
+    AccountsFloor, CallError, Fence, Frame, Hello, Lane, Link, Net, PeersOptions, Service, Socket,
+};
 
 /// The number of consecutive links without a frame that cause a warning. A restart of the peer can explain fewer.
 const UNANSWERED_LINKS_MIN: u64 = 3;
@@ -51,6 +54,7 @@ impl Peers {
             cluster_id: OnceLock::new(),
             accepts_previous_release: AtomicBool::new(true),
             fence: Fence::default(),
+            accounts_floor: AccountsFloor::default(),
             recipients: Recipients::new(),
             options,
         };
@@ -106,6 +110,11 @@ impl Peers {
     /// Returns the nodes with which this process must not communicate.
     pub fn fence(&self) -> &Fence {
         &self.dialer.fence
+    }
+
+    /// Returns the highest accounts version that this node has heard of.
+    pub fn accounts_floor(&self) -> &AccountsFloor {
+        &self.dialer.accounts_floor
     }
 
     /// If a higher generation has fenced this node, passes its hello on to the nodes at `addrs`, which may not reach it.
@@ -398,6 +407,10 @@ impl Peer {
             self.mismatch.clone(),
         );
         let take = move |link: &Arc<Link>, frame: Frame| {
+            if let Some(version) = announced_version(&frame) {
+                dialer.learn_accounts_floor(version);
+                return true;
+            }
             if Service::from_number(frame.service) == Some(Service::Relay) {
                 let is_right = mismatch.on_response(&addr, link, frame);
                 if !is_right {
@@ -423,7 +436,8 @@ impl Peer {
             false
         };
         let end = LinkEnd::Dialing(self.path.response.clone());
-        let link = Link::start(socket, end, take, on_end);
+        let floor = self.dialer.accounts_floor.clone();
+        let link = Link::start(socket, end, floor, take, on_end);
         self.dialer.fence.track(&link);
         let hello = Bytes::from(self.dialer.hello().encode_to_vec());
         match link.send_now(Frame::new(Service::Hello, 0, hello)) {

@@ -10,6 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::accounts_floor::announced_version;
 use crate::frame::read_head;
 use crate::link::{HELLO_TIMEOUT, LinkEnd};
 use crate::{Frame, Handler, Hello, Link, Listener, Peers, Service, Socket, relay};
@@ -78,6 +79,7 @@ async fn serve_connection(
         let ours = own_hello(&cluster_name, handler.as_ref());
         return relay::serve(socket, head, ours, handler.as_ref()).await;
     }
+    let floor = handler.peers().map(|peers| peers.accounts_floor().clone());
     let take =
         move |link: &Arc<Link>, frame| on_frame(&cluster_name, handler.as_ref(), link, frame);
     let link = Link::start(
@@ -86,6 +88,7 @@ async fn serve_connection(
             head,
             hello_deadline,
         },
+        floor.unwrap_or_default(),
         take,
         || (),
     );
@@ -108,6 +111,12 @@ fn on_frame(cluster_name: &str, handler: &dyn Handler, link: &Arc<Link>, frame: 
     if let Some(caller) = link.hello() {
         if let Some(peers) = handler.peers() {
             peers.record_inbound(caller);
+        }
+        if let Some(version) = announced_version(&frame) {
+            if let Some(peers) = handler.peers() {
+                peers.dialer.learn_accounts_floor(version);
+            }
+            return true;
         }
         if frame.service == Service::Relay as u8 {
             let reject = |it: &Peers| {

@@ -41,6 +41,8 @@ mod offline;
 mod plain;
 mod plan;
 mod repairs;
+#[cfg(test)]
+mod revocation;
 mod rules;
 mod run;
 mod scan_time;
