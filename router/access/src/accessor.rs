@@ -12,7 +12,7 @@ use crate::extensions::Extensions;
 use crate::limits::RequestScope;
 use crate::progress::ProgressCache;
 use crate::quotas::QuotaMeters;
-use crate::{Audit, CallerIdentity, Passwords, UsageTracker};
+use crate::{AccessPolicy, Audit, CallerIdentity, Passwords, UsageTracker};
 
 /// A router that acts for one principal and enforces its permissions (`access`). Clones are cheap.
 #[derive(Clone)]
@@ -27,6 +27,7 @@ pub(crate) struct AccessorShared {
     pub(crate) router: Router,
     pub(crate) auth_cache: AuthCache,
     pub(crate) audit: Option<Audit>,
+    pub(crate) policy: AccessPolicy,
     pub(crate) passwords: Passwords,
     pub(crate) authentication_log: LogBudget,
     pub(crate) denial_log: LogBudget,
@@ -38,14 +39,25 @@ pub(crate) struct AccessorShared {
 }
 
 impl Accessor {
+    /// Like [`with_policy`](Self::with_policy), with the default policy.
+    pub fn new(router: Router, auth_cache: AuthCache, audit: Option<Audit>) -> Accessor {
+        Accessor::with_policy(router, auth_cache, audit, AccessPolicy::default())
+    }
+
     /// Creates an anonymous handle. A node shares one between all protocols; its own work uses
     /// [`as_system`](Self::as_system).
-    pub fn new(router: Router, auth_cache: AuthCache, audit: Option<Audit>) -> Accessor {
+    pub fn with_policy(
+        router: Router,
+        auth_cache: AuthCache,
+        audit: Option<Audit>,
+        policy: AccessPolicy,
+    ) -> Accessor {
         Accessor {
             shared: Arc::new(AccessorShared {
                 router,
                 auth_cache,
                 audit,
+                policy,
                 passwords: Passwords::default(),
                 authentication_log: LogBudget::default(),
                 denial_log: LogBudget::default(),
@@ -58,6 +70,12 @@ impl Accessor {
             caller: Arc::default(),
             request: None,
         }
+    }
+
+    /// The node's access policy.
+    #[inline]
+    pub fn policy(&self) -> &AccessPolicy {
+        &self.shared.policy
     }
 
     /// The node's only value of type `T`, which is created on first use. Dependent crates keep their per-node state here.

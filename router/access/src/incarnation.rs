@@ -4,9 +4,20 @@ use aws_lc_rs::digest::{Context, Digest, SHA256};
 use caucus_accounts::ClusterPrivilege;
 use caucus_router::IdempotencyKey;
 
-use crate::{Accessor, AuthAction};
+use crate::{Accessor, AuthAction, Principal};
+
+/// The incarnation of the user `anonymous`, which distinguishes it from every account of that name.
+pub(crate) const ANONYMOUS_INCARNATION: u64 = u64::MAX;
 
 impl Accessor {
+    /// Returns the incarnation of the principal's user.
+    pub(crate) fn own_incarnation(&self) -> Option<u64> {
+        match self.principal() {
+            Principal::AnonymousUser => Some(ANONYMOUS_INCARNATION),
+            principal => self.incarnation_of(principal.name()?),
+        }
+    }
+
     /// Returns the incarnation of an existing user.
     pub(crate) fn incarnation_of(&self, user: &str) -> Option<u64> {
         let known = self.shared.auth_cache.now();
@@ -20,10 +31,7 @@ impl Accessor {
     /// Returns the user's name and incarnation, separated by a NUL, which no name contains.
     pub(crate) fn qualified_user(&self) -> Option<String> {
         let user = self.user_name()?;
-        Some(format!(
-            "{user}\0{}",
-            self.incarnation_of(user).unwrap_or(0)
-        ))
+        Some(format!("{user}\0{}", self.own_incarnation().unwrap_or(0)))
     }
 
     /// Like [`IdempotencyKey::new`], for a key that never returns the result of another user's request.
@@ -36,7 +44,7 @@ impl Accessor {
         let Some(user) = self.user_name() else {
             return IdempotencyKey::new(scope, name, content);
         };
-        if self.incarnation_of(user) == Some(0) {
+        if self.own_incarnation() == Some(0) {
             // A retry must find the request that the user sent before the upgrade, so the id stays the same.
             return IdempotencyKey::new(scope, name, content).with_user(user);
         }

@@ -6,10 +6,13 @@ use caucus_accounts::{Access, EffectivePermissions};
 use caucus_node_client::{AuthCache, AuthSnapshot};
 use caucus_sync::Mutex;
 
+use crate::AccessPolicy;
+
 /// Tracks what a role may read according to the node's cached accounts. A check needs no quorum.
 pub struct RoleFilter {
     auth_cache: AuthCache,
     role: String,
+    policy: AccessPolicy,
     /// The last scope, with the accounts that it was computed from.
     cached: Mutex<Option<(Arc<AuthSnapshot>, ReadScope)>>,
 }
@@ -25,10 +28,11 @@ pub enum ReadScope {
 
 impl RoleFilter {
     /// Creates the filter of a role, which need not exist yet.
-    pub fn new(auth_cache: AuthCache, role: String) -> RoleFilter {
+    pub fn new(auth_cache: AuthCache, role: String, policy: AccessPolicy) -> RoleFilter {
         RoleFilter {
             auth_cache,
             role,
+            policy,
             cached: Mutex::default(),
         }
     }
@@ -38,7 +42,7 @@ impl RoleFilter {
         let snapshot = self.auth_cache.now();
         let snapshot = snapshot.as_ref()?;
         let accounts = snapshot.accounts();
-        if !accounts.is_on() {
+        if !self.policy.is_auth_enabled(accounts) {
             return Some(ReadScope::All);
         }
         let mut cached = self.cached.lock().expect("the mutex is not poisoned");

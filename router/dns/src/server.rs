@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{Accessor, AuthCache, ClientConnections, ClientPort, RoleFilter};
+use caucus_access::{AccessPolicy, Accessor, AuthCache, ClientConnections, ClientPort, RoleFilter};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -49,6 +49,7 @@ pub struct Sockets {
 /// Answers queries until the future is dropped. `accessor` needs read permission on all services.
 pub async fn serve(sockets: Sockets, accessor: Accessor, auth_cache: AuthCache, options: Options) {
     let (cache, loaded) = (SharedCache::default(), CancellationToken::new());
+    let policy = accessor.policy().clone();
     let follower = Follower {
         accessor,
         cache: cache.clone(),
@@ -60,6 +61,7 @@ pub async fn serve(sockets: Sockets, accessor: Accessor, auth_cache: AuthCache, 
     tasks.spawn(warn_of_missing_role(
         auth_cache.clone(),
         options.role.clone(),
+        policy.clone(),
     ));
     _ = tokio::time::timeout(STARTUP_GRACE, loaded.cancelled()).await;
 
@@ -69,7 +71,7 @@ pub async fn serve(sockets: Sockets, accessor: Accessor, auth_cache: AuthCache, 
         ttl_seconds: options.ttl_seconds,
         address: address.filter(|address| !address.is_unspecified()),
     };
-    let filter = RoleFilter::new(auth_cache, options.role);
+    let filter = RoleFilter::new(auth_cache, options.role, policy);
     let responder = Arc::new(Responder::new(zone, cache, filter, options.udp_bytes_max));
     let udp = Arc::new(sockets.udp);
     for _ in 0..Handle::current().metrics().num_workers() {
@@ -83,13 +85,13 @@ pub async fn serve(sockets: Sockets, accessor: Accessor, auth_cache: AuthCache, 
 }
 
 /// Logs a warning whenever the lack of a role starts to hide all services.
-async fn warn_of_missing_role(auth_cache: AuthCache, role: String) {
+async fn warn_of_missing_role(auth_cache: AuthCache, role: String, policy: AccessPolicy) {
     let mut changes = auth_cache.subscribe();
     let mut was_missing = false;
     loop {
         let is_missing = auth_cache.now().as_ref().is_some_and(|snapshot| {
             let accounts = snapshot.accounts();
-            accounts.is_on()
+            policy.is_auth_enabled(accounts)
                 && accounts.role(&role).is_none()
                 && !accounts.permissions_of_role(&role).is_root()
         });

@@ -114,7 +114,7 @@ impl EtcdServices {
             true => format!("https://{address}"),
             false => format!("http://{address}"),
         };
-        let (clients, peers) = self.options.speak_tls;
+        let (clients, peers) = (self.is_encrypted, self.options.peers_use_tls);
         let members = nodes.iter().map(|node| Member {
             id: u64::from(node.id.0),
             name: format!("node-{}", node.id.0),

@@ -99,8 +99,9 @@ pub struct EtcdOptions {
     /// The idle time after which a watch with `progress_notify` gets a progress notification; etcd's
     /// `--experimental-watch-progress-notify-interval`.
     pub watch_progress_interval: Duration,
-    /// Whether client connections and peer connections use TLS. This determines the scheme of member URLs.
-    pub speak_tls: (bool, bool),
+    /// Whether peer connections use TLS, which determines the scheme of peer URLs. Client URLs have the scheme of the
+    /// caller's connection.
+    pub peers_use_tls: bool,
 }
 
 impl Default for EtcdOptions {
@@ -108,7 +109,7 @@ impl Default for EtcdOptions {
         EtcdOptions {
             txn_operations_max: caucus_etcd_wire::check::MAX_TXN_OPS,
             watch_progress_interval: Duration::from_secs(600),
-            speak_tls: (false, false),
+            peers_use_tls: false,
         }
     }
 }
@@ -159,6 +160,8 @@ pub(crate) struct EtcdServices {
     accessor: Accessor,
     node: Arc<dyn NodeFacts>,
     options: EtcdOptions,
+    /// Whether the caller's connection uses TLS. It is set only for the calls that return client URLs.
+    is_encrypted: bool,
     metrics: Arc<EtcdMetrics>,
     /// The in-flight range reads, whose encoded responses identical requests share.
     alike: Arc<caucus_router::ReadCoalescer<Bytes, Result<Bytes, Status>>>,

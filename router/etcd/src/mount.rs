@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::IntoResponse;
-use caucus_access::{Accessor, RequestCharge};
+use caucus_access::{Accessor, Encrypted, RequestCharge};
 use caucus_etcd_wire::codec::framed;
 use caucus_etcd_wire::etcdserverpb::auth_server::AuthServer;
 use caucus_etcd_wire::etcdserverpb::cluster_server::ClusterServer;
@@ -67,6 +67,7 @@ impl Mount {
             accessor,
             node,
             options,
+            is_encrypted: false,
             metrics: Arc::default(),
             alike: Arc::default(),
             oracle_loss,
@@ -79,12 +80,19 @@ impl Mount {
         }
     }
 
-    /// Returns the services bound to a principal's accessor.
-    fn of(&self, accessor: &Accessor) -> Arc<EtcdServices> {
-        Arc::new(EtcdServices {
+    /// Returns the services bound to a request's principal and connection, or `None` if the node's own are sufficient.
+    fn of(
+        &self,
+        request: &Request<Incoming>,
+        caller: Option<&Accessor>,
+    ) -> Option<Arc<EtcdServices>> {
+        let is_encrypted = request.extensions().get::<Encrypted>().is_some();
+        let accessor = caller.or(is_encrypted.then_some(&self.etcd.accessor))?;
+        Some(Arc::new(EtcdServices {
             accessor: accessor.clone(),
+            is_encrypted,
             ..EtcdServices::clone(&self.etcd)
-        })
+        }))
     }
 
     /// Serves a gRPC call. `caller` is the caller's frontend if authentication is enabled.
@@ -96,7 +104,7 @@ impl Mount {
         caller: Option<&Accessor>,
         charge: Option<RequestCharge>,
     ) -> BoxFuture<'_, Response<Body>> {
-        let caller = caller.map(|accessor| self.of(accessor));
+        let caller = self.of(&request, caller);
         if !leaderless::requires_leader(request.headers()) {
             return self.call(request, caller, charge);
         }
@@ -200,8 +208,8 @@ impl Mount {
         caller: Option<&Accessor>,
         limit: Duration,
     ) -> Response<Body> {
-        if let Some(accessor) = caller {
-            request.extensions_mut().insert(self.of(accessor));
+        if let Some(services) = self.of(&request, caller) {
+            request.extensions_mut().insert(services);
         }
         // `/v3beta/` is the prefix of the same paths from before they were stable. etcd 3.4 still serves it.
         if let Some(rest) = request.uri().path().strip_prefix(BETA)

@@ -60,7 +60,7 @@ impl Follower {
                 }
                 checked => checked?,
             }
-            if known.accounts().is_on() && !accounts.auth_enabled {
+            if known.accounts().is_on() && !accounts.auth_enabled && !self.requires_credentials {
                 return refused(
                     "the source's accounts would disable this cluster's authentication: disable it first",
                 );

@@ -42,6 +42,8 @@ pub struct FollowerSlot(pub OnceLock<Follower>);
 pub struct Follower {
     pub(crate) router: Router,
     pub(crate) sign_in: SignInMethods,
+    /// See [`with_required_credentials`](Self::with_required_credentials).
+    pub(crate) requires_credentials: bool,
     accounts: AuthCache,
     connector: Arc<dyn Connector>,
     cached: Arc<Mutex<CachedParts>>,
@@ -62,6 +64,7 @@ impl Follower {
         Follower {
             router,
             sign_in: SignInMethods::ALL,
+            requires_credentials: false,
             accounts,
             connector,
             cached: Arc::default(),
@@ -72,6 +75,16 @@ impl Follower {
     #[must_use]
     pub fn with_sign_in(self, sign_in: SignInMethods) -> Follower {
         Follower { sign_in, ..self }
+    }
+
+    /// Sets whether this node requires credentials. Its cluster then keeps its own users, roles and authentication setting
+    /// while the source has no authentication, because any client of such a source can create an administrator.
+    #[must_use]
+    pub fn with_required_credentials(self, requires_credentials: bool) -> Follower {
+        Follower {
+            requires_credentials,
+            ..self
+        }
     }
 
     /// Whether another store assigns the revisions, as far as this node knows.

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-pub use caucus_access::QuotaObserver;
+pub use caucus_access::{ObservedQuota, QuotaObserver};
 pub use caucus_etcd_server::metrics::{
     ETCD_REQUEST_DURATION_SECONDS, ETCD_REQUESTS_STARTED_TOTAL, ETCD_REQUESTS_TOTAL, grpc_service,
 };

@@ -28,7 +28,7 @@ pub(crate) async fn establish(
         Service::Gateway => (!path.starts_with("/v3"), false),
         _ => (route.is_public, route.traffic == TrafficClass::Uncounted),
     };
-    if is_probe && client.user_name().is_none() {
+    if is_probe && client.account_name().is_none() {
         return Ok(());
     }
     let status = AuthAction::ClusterPrivilege(ClusterPrivilege::Status);

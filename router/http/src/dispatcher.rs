@@ -8,11 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use caucus_access::{
-    Accessor, AdmissionClass, AdmissionGate, AdmissionPermit, AuthAction, ConnectionBudget, Peer,
-    RequestCharge,
+    Accessor, AdmissionClass, AdmissionGate, AdmissionPermit, AuthAction, ConnectionBudget,
+    Encrypted, Peer, RequestCharge,
 };
 use caucus_accounts::ClusterPrivilege;
-use caucus_http_admin::accounts::Encrypted;
 use caucus_router::Trace;
 use futures::future::{BoxFuture, Either, FutureExt};
 use http::header::{CONNECTION, ORIGIN};
@@ -29,7 +28,8 @@ use super::problem::{Code, Problem};
 use super::reply::{Body, streamed, whole};
 use super::traces::RequestTracer;
 use super::{
-    Hooks, Mounts, ServerOptions, admission, batch, connection_limits, kv, listing, stream, txn,
+    Hooks, Mounts, ServerOptions, admission, batch, connection_limits, hosts, kv, listing, stream,
+    txn,
 };
 use crate::contract::run_steps;
 use crate::handler::Handled;
@@ -108,7 +108,7 @@ impl Dispatcher {
         let (mut parts, mut body) = request.into_parts();
         let (route, query) = self.route(&parts);
         let meter = self.metrics.begin(route, &parts.method, started);
-        if peer.is_encrypted && route.name == AUTH {
+        if peer.is_encrypted && depends_on_scheme(route, parts.uri.path()) {
             parts.extensions.insert(Encrypted);
         }
         let charge = match budget.map(|budget| (budget, self.charge(budget, route, &mut parts))) {
@@ -120,12 +120,14 @@ impl Dispatcher {
                 return charge_refusal(budget, refusal);
             }
         };
-        let mut client_frontend = None;
-        if self.accessor.identifies_clients() {
-            let identified = self.accessor.admit(&parts.headers, peer).await;
-            client_frontend = identified.map(Accessor::for_request);
-        }
+        let client_frontend = self.identify(&parts, peer).await;
         let client = client_frontend.as_ref().unwrap_or(&self.accessor);
+        if !peer.is_encrypted && hosts::is_foreign(client, route, &parts) {
+            let payload = Payload::new(&parts, body, self.body_timeout);
+            let refusal = Box::pin(refuse(payload, hosts::refusal(&parts))).await;
+            meter.finish(refusal.status());
+            return (refusal, charge);
+        }
         if peer.slot.is_provisional() {
             let check = connection_limits::establish(&peer.slot, client, route, parts.uri.path());
             if let Err(error) = Box::pin(check).await {
@@ -156,17 +158,27 @@ impl Dispatcher {
         let answering = pin!(self.respond_at(context, parts, body, charge.clone()));
         let response = match &request_trace {
             None => answering.await,
-            Some(request_trace) => {
-                let response = request_trace.trace.watch(answering).await;
-                let (name, took) = ((&method, route.name), started.elapsed());
-                self.tracer
-                    .end(request_trace, name, response.status(), took);
-                response
-            }
+            Some(traced) => traced.trace.watch(answering).await,
         };
+        if let Some(traced) = &request_trace {
+            let (name, took) = ((&method, route.name), started.elapsed());
+            self.tracer.end(traced, name, response.status(), took);
+        }
         permit.finish(admission::is_served(&response));
         meter.finish(response.status());
         (response, charge)
+    }
+
+    /// Returns the accessor of a request's principal, unless the node's anonymous handle is sufficient.
+    async fn identify(&self, parts: &Parts, peer: &Peer) -> Option<Accessor> {
+        let (accessor, mut identified) = (&self.accessor, None);
+        if accessor.identifies(peer) {
+            identified = accessor.admit(&parts.headers, peer).await;
+        }
+        if accessor.has_acl_options(&parts.headers, peer) {
+            Box::pin(accessor.apply_acl_options(&mut identified, &parts.headers, peer)).await;
+        }
+        identified.map(Accessor::for_request)
     }
 
     /// Parses the query of a request, and selects its route.
@@ -475,6 +487,15 @@ impl Dispatcher {
     /// Returns the accessor of the request's principal, which is anonymous if the client was not authenticated.
     fn accessor<'a>(&'a self, context: HttpRequestContext<'a>) -> &'a Accessor {
         context.client_frontend.unwrap_or(&self.accessor)
+    }
+}
+
+/// Whether a response can contain a cookie, or the client URLs of etcd's members.
+fn depends_on_scheme(route: &Route, path: &str) -> bool {
+    match route.service {
+        Service::Grpc => path.starts_with("/etcdserverpb.Cluster/") || path.ends_with("/Snapshot"),
+        Service::Gateway => path.contains("/cluster/") || path.ends_with("/snapshot"),
+        _ => route.name == AUTH,
     }
 }
 

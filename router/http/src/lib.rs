@@ -22,6 +22,7 @@ mod frames;
 mod heartbeat;
 mod history;
 mod hooks;
+mod hosts;
 mod idle;
 mod kv;
 mod listing;

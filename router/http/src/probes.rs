@@ -54,7 +54,7 @@ async fn healthz(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
 }
 
 async fn metrics(call: HttpCall<'_>) -> Result<FullResponse, Problem> {
-    Ok(plain((call.views.metrics_text)()))
+    Ok(plain((call.views.metrics_text)(Some(call.accessor))))
 }
 
 fn plain(text: String) -> FullResponse {

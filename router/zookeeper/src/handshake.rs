@@ -27,7 +27,7 @@ pub(super) async fn greet(
     let greeting = loop {
         peer.slot.set_busy(!wire.arrived.is_empty());
         if let Some(word) = wire.arrived.get(..4)
-            && let Some(response) = four_letter::respond(tree, word).await
+            && let Some(response) = four_letter::respond(tree, client, word).await
         {
             wire.out.extend_from_slice(response.as_bytes());
             wire.flush().await?;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use caucus_accounts::ClusterPrivilege;
+use caucus_accounts::{ANONYMOUS, ClusterPrivilege};
 use caucus_router::{Error, Reason};
 use caucus_sync::atomic::{AtomicBool, Ordering};
 use tokio::time::{Instant, timeout};
@@ -130,18 +130,22 @@ impl ConnectionSlot {
     }
 }
 
-/// Returns `None` for an anonymous client while authentication is enabled.
+/// Returns `None` for a client that acts as no user while authentication is enabled.
 fn owner_of(client: &Accessor) -> Option<ConnectionOwner> {
     if !client.is_auth_enabled() {
         return Some(ConnectionOwner::default());
     }
-    let Principal::User { name, .. } = client.principal() else {
-        return None;
-    };
     let known = client.shared.auth_cache.now();
-    let permissions = known.as_ref()?.permissions_of(name)?;
+    let (name, permissions) = match client.principal() {
+        Principal::User { name, .. } => (name.clone(), known.as_ref()?.permissions_of(name)?),
+        Principal::AnonymousUser => (
+            ANONYMOUS.into(),
+            known.as_ref()?.anonymous_permissions().clone(),
+        ),
+        _ => return None,
+    };
     Some(ConnectionOwner {
-        user: Some(name.clone()),
+        user: Some(name),
         connections_max: permissions.limits().connections,
         is_administrator: permissions.has(ClusterPrivilege::Rebalance),
     })

@@ -146,7 +146,7 @@ impl Accessor {
             return Ok(LeaseSlot::default());
         };
         let reserve = || {
-            let mut state = usage.current(&self.shared.auth_cache);
+            let mut state = usage.current(&self.shared);
             let max = state.limits.leases as usize;
             let is_counted = id.is_some_and(|id| state.leases.ids.contains(&id));
             let has_room = max == 0 || is_counted || state.leases.count() < max;

@@ -1,10 +1,10 @@
 //! One user's usage of one node. A request reaches it through its identity, and takes only that user's lock.
 
 use std::collections::HashMap;
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use caucus_accounts::UserLimits;
+use caucus_accounts::{ANONYMOUS, UserLimits};
 use caucus_activity::users::UserCounters;
 use caucus_node_client::AuthCache;
 use caucus_router::Error;
@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::demand::Upkeep;
 use super::held::CountedLeases;
 use super::limited;
+use crate::accessor::AccessorShared;
 
 /// The minimum rate of each reserve, in requests per second.
 const RESERVE_RATE_MIN: u32 = 100;
@@ -156,14 +157,20 @@ impl UserUsage {
     }
 
     /// Returns the state with the current limits, which thus also apply to open connections and streams.
-    pub(super) fn current(&self, cache: &AuthCache) -> MutexGuard<'_, UsageState> {
+    pub(super) fn current(&self, shared: &AccessorShared) -> MutexGuard<'_, UsageState> {
         let mut state = self.state();
-        let known = cache.now();
+        let known = shared.auth_cache.now();
         if let Some(known) = known.as_deref()
             && known.accounts().version() != state.version
         {
-            let permissions = known.permissions_of(&self.name);
-            let permissions = permissions.filter(|it| known.accounts().is_on() && !it.is_root());
+            let anonymous = shared.account.anonymous.get();
+            let permissions = if anonymous.is_some_and(|usage| std::ptr::eq(&**usage, self)) {
+                Some(known.anonymous_permissions().clone())
+            } else {
+                known.permissions_of(&self.name)
+            };
+            let is_enforced = shared.policy.is_auth_enabled(known.accounts());
+            let permissions = permissions.filter(|granted| is_enforced && !granted.is_root());
             state.version = known.accounts().version();
             state.has_shares = permissions.is_some();
             state.set_limits(permissions.map(|it| it.limits()).unwrap_or_default());
@@ -214,16 +221,30 @@ pub(super) enum UserLimit {
 
 /// The usage of all users on this node. Only authentication and reports take its lock.
 #[derive(Default)]
-pub(crate) struct UsageTracker(RwLock<HashMap<Arc<str>, Arc<UserUsage>>>);
+pub(crate) struct UsageTracker {
+    users: RwLock<HashMap<Arc<str>, Arc<UserUsage>>>,
+    anonymous: OnceLock<Arc<UserUsage>>,
+}
 
 impl UsageTracker {
+    /// Returns the usage that all clients of the anonymous networks share.
+    pub(crate) fn anonymous(&self) -> Arc<UserUsage> {
+        let create = || UserUsage::new(ANONYMOUS.into());
+        self.anonymous.get_or_init(create).clone()
+    }
+
     /// Returns the usage of an authenticated user. The table drops deleted users before it grows.
     pub(crate) fn of(&self, name: &str, cache: &AuthCache) -> Arc<UserUsage> {
-        if let Some(usage) = self.0.read().expect("the lock is not poisoned").get(name) {
+        if let Some(usage) = self
+            .users
+            .read()
+            .expect("the lock is not poisoned")
+            .get(name)
+        {
             return usage.clone();
         }
         let known = cache.now();
-        let mut users = self.0.write().expect("the lock is not poisoned");
+        let mut users = self.users.write().expect("the lock is not poisoned");
         if let Some(known) = known.as_deref()
             && users.len() == users.capacity()
         {
@@ -238,8 +259,13 @@ impl UsageTracker {
     }
 
     pub(crate) fn counters(&self) -> Vec<(Arc<str>, UserCounters)> {
-        let users = self.0.read().expect("the lock is not poisoned");
-        let counters = users.values().map(|usage| {
+        let users = self.users.read().expect("the lock is not poisoned");
+        // A report has one entry per name.
+        let anonymous = self
+            .anonymous
+            .get()
+            .filter(|_| !users.contains_key(ANONYMOUS));
+        let counters = users.values().chain(anonymous).map(|usage| {
             let state = usage.state();
             let leases = state.leases.count() as u64;
             (

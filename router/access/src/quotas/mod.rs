@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use self::growth::{KeyEffect, RecordSize, RecordSizes, total, total_after};
 use self::meter::{CountBudget, QuotaMeter, QuotaRefusal, QuotaUsage, lock};
-pub use self::usage::QuotaObserver;
+pub use self::usage::{ObservedQuota, QuotaObserver};
 use crate::limits::limited;
 use crate::{Accessor, Principal, not_applied};
 

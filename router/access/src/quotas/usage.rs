@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
 use bytes::Bytes;
-use caucus_accounts::{Accounts, Quota, SHORT_QUOTA_LIST_MAX};
+use caucus_accounts::{Accounts, ClusterPrivilege, Quota, SHORT_QUOTA_LIST_MAX};
 use caucus_api::range::prefix_end;
 use caucus_metrics::BackgroundTask;
 use caucus_ring::Revision;
@@ -17,8 +18,8 @@ use super::QuotaMeters;
 use super::meter::{
     CONCURRENT_COUNTS, COUNT_AGE_MAX, CountResult, QuotaUsage, SharedCount, UsageSource, uncounted,
 };
-use crate::Accessor;
 use crate::accessor::AccessorShared;
+use crate::{Accessor, AuthAction};
 
 /// The maximum number of quotas in the metrics.
 const OBSERVED_MAX: usize = 100;
@@ -56,6 +57,15 @@ impl UsageSource for Accessor {
 }
 
 impl Accessor {
+    /// Returns the ID under which the metrics show the quota on a prefix, or `None` until the node has loaded the map and the
+    /// accounts. The ID derives from the token secret, so that it confirms no guess of the prefix.
+    pub fn quota_id(&self, prefix: &[u8]) -> Option<String> {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.seal_key()?.0);
+        let digest = hmac::sign(&key, &[b"quota ", prefix].concat());
+        let id = u64::from_be_bytes(*digest.as_ref().first_chunk()?);
+        Some(format!("{:012x}", id >> 16))
+    }
+
     /// Returns the keys and the bytes under some quotas of `accounts`. The call refreshes the oldest counts for a
     /// limited time. Only a listing of more than 100 quotas can have `None` for a quota without a count.
     pub async fn quota_usage(
@@ -147,22 +157,44 @@ impl QuotaObserver {
         QuotaObserver(Arc::downgrade(&accessor.shared))
     }
 
-    /// Returns the prefix, the keys and the bytes of the 100 fullest quotas that this node has counted.
+    /// Returns the usage under the 100 fullest quotas that this node has counted. A `scraper` of `None` has no credentials.
     ///
     /// The call also refreshes the oldest of these counts in the background, because deletions and writes through other
     /// nodes start no count. A count is a scan, so one call starts at most one.
-    pub fn observe(&self) -> Option<Vec<(Bytes, u64, u64)>> {
+    pub fn observe(&self, scraper: Option<&Accessor>) -> Option<Vec<ObservedQuota>> {
         let accessor = Accessor {
             shared: self.0.upgrade()?,
             caller: Arc::default(),
             request: None,
         };
+        let scraper = scraper.unwrap_or(&accessor);
+        let has_status = scraper.may(AuthAction::ClusterPrivilege(ClusterPrivilege::Status));
         let known = accessor.shared.auth_cache.now().clone()?;
-        Some(
-            accessor
-                .shared
-                .quotas
-                .fullest(known.accounts().quotas(), &accessor),
-        )
+        let fullest = accessor
+            .shared
+            .quotas
+            .fullest(known.accounts().quotas(), &accessor);
+        let observed = fullest.into_iter().map(|(prefix, keys, bytes)| {
+            Some(ObservedQuota {
+                id: accessor.quota_id(&prefix)?,
+                prefix: (has_status && scraper.may_see_key(&prefix)).then_some(prefix),
+                keys,
+                bytes,
+            })
+        });
+        observed.collect()
     }
+}
+
+/// The usage under a quota, as a scraper may see it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ObservedQuota {
+    /// See [`Accessor::quota_id`].
+    pub id: String,
+    /// The prefix, if the scraper has the `status` privilege and may read it. A prefix often names a customer.
+    pub prefix: Option<Bytes>,
+    /// The number of keys.
+    pub keys: u64,
+    /// The size of the keys and values.
+    pub bytes: u64,
 }

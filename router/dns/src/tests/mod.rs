@@ -29,7 +29,11 @@ impl Server {
             ttl_seconds: 7,
             address: Some([127, 0, 0, 1].into()),
         };
-        let filter = RoleFilter::new(AuthCache::without_users(), String::new());
+        let filter = RoleFilter::new(
+            AuthCache::without_users(),
+            String::new(),
+            Default::default(),
+        );
         Server {
             responder: Responder::new(zone, cache.clone(), filter, UDP_BYTES_MAX),
             cache,

@@ -336,7 +336,13 @@ impl Work<'_> {
         let metadata = source.accounts().await?;
         let is_standby = self.task.source_kind() == Some(SourceKind::Caucus);
         crate::accounts::copy(self.follower, self.driver.number, &metadata, !is_standby).await?;
-        let omissions = source.omissions().await;
+        let mut omissions = source.omissions().await;
+        if self.follower.keeps_users(&metadata)
+            && !(metadata.users.is_empty() && metadata.roles.is_empty())
+        {
+            omissions
+                .push("the users and roles of the source, which has no authentication".to_owned());
+        }
         if self.follower.state().omissions != omissions {
             self.update(|state| state.omissions.clone_from(&omissions))
                 .await?;

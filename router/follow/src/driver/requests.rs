@@ -134,6 +134,10 @@ impl Work<'_> {
         let Some(mut identity) = transfer.identity else {
             return Ok(());
         };
+        // Any client of a primary without authentication can derive its key of recorded responses.
+        if self.follower.requires_credentials && !self.source()?.accounts().await?.auth_enabled {
+            return Ok(());
+        }
         let mut users = std::mem::take(&mut identity.incarnations).into_iter();
         for _ in 0..users.len().div_ceil(ENTRY_ITEMS_MAX).max(1) {
             identity.incarnations = users.by_ref().take(ENTRY_ITEMS_MAX).collect();

@@ -63,6 +63,7 @@ pub(crate) fn settings() -> NodeSettings {
         cluster_name: "test".to_owned(),
         node: NonZeroU32::new(1),
         rejoin_after_data_loss: false,
+        creation_refusal: None,
         roles: Roles::ALL,
         peer_addr: ADDRESS.to_owned(),
         client_addr: "node:2".to_owned(),
@@ -79,6 +80,7 @@ pub(crate) fn settings() -> NodeSettings {
             replication: 1,
             initial_nodes: 1,
             created_at_ms: 0,
+            authentication: None,
         },
         raft: Default::default(),
         shard: Default::default(),
@@ -120,7 +122,7 @@ pub(crate) fn server(accessor: &Accessor) -> Arc<Server> {
     );
     let hooks = Hooks {
         mounts: Box::new(Dispatch { etcd }),
-        metrics_text: Arc::new(String::new),
+        metrics_text: Arc::new(|_| String::new()),
         traces: Default::default(),
         backups: None,
     };

@@ -84,6 +84,7 @@ async fn show(call: HttpCall<'_>, changed: Option<&[u8]>) -> Result<Reply<Quotas
     let usage = accessor.quota_usage(accounts, listed, deadline).await?;
     let quotas = listed.iter().zip(usage).map(|(quota, used)| shown::Quota {
         bytes: Some(quota.bytes).filter(|most| *most > 0),
+        id: accessor.quota_id(&quota.prefix),
         keys: Some(quota.keys).filter(|most| *most > 0),
         prefix: names.prefix(&quota.prefix),
         used: used.map(|(keys, bytes)| Used { bytes, keys }),

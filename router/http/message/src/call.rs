@@ -34,8 +34,8 @@ pub const TIMEOUT: &[&str] = &["timeout"];
 /// The maximum wait of one request, in seconds.
 pub const WAIT_S_MAX: f64 = 3600.0;
 
-/// Renders the body of `/metrics`.
-pub type MetricsText = Arc<dyn Fn() -> String + Send + Sync>;
+/// Renders the body of `/metrics` for a scraper; `None` is one without credentials.
+pub type MetricsText = Arc<dyn Fn(Option<&Accessor>) -> String + Send + Sync>;
 
 /// Returns the status of the cluster's scheduled backups, as the body of `GET /v1/backups`.
 pub type Backups =

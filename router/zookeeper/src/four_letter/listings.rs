@@ -14,12 +14,21 @@ use crate::usage::SubtreeSize;
 const WATCHES_MAX: usize = 100_000;
 
 /// Describes a connection. `more` holds further fields, each with a leading comma.
-pub(super) fn client_line(stats: &ConnectionStats, more: &str) -> String {
+fn client_line(stats: &ConnectionStats, more: &str) -> String {
     let traffic = &stats.traffic;
     format!(
         " /{}[1](queued={},recved={},sent={}{more})\n",
         stats.from, traffic.outstanding, traffic.received, traffic.sent
     )
+}
+
+/// Returns the client list of `stat`. A hidden list keeps its heading, which monitors parse.
+pub(super) fn clients(tree: &ZnodeTree, is_visible: bool) -> String {
+    let open = tree.statistics.snapshot().1.into_values();
+    let lines = open
+        .filter(|_| is_visible)
+        .map(|stats| client_line(&stats, ""));
+    format!("Clients:\n{}\n", lines.collect::<String>())
 }
 
 pub(super) fn cons(tree: &ZnodeTree) -> String {

@@ -4,7 +4,6 @@ use std::fmt::Display;
 
 use super::VERSION;
 use super::ensemble::{Ensemble, ServerState};
-use super::listings::client_line;
 use crate::tree::ZnodeTree;
 use crate::usage::SubtreeSize;
 
@@ -45,16 +44,9 @@ pub(super) fn srvr(
     tree: &ZnodeTree,
     ensemble: &Ensemble,
     size: &SubtreeSize,
-    lists_clients: bool,
+    clients: &str,
 ) -> String {
     let (traffic, open) = tree.statistics.snapshot();
-    let clients = match lists_clients {
-        true => {
-            let lines = open.values().map(|stats| client_line(stats, ""));
-            format!("Clients:\n{}\n", lines.collect::<String>())
-        }
-        false => String::new(),
-    };
     let (min, mean, max) = traffic.latency_ms();
     format!(
         "Zookeeper version: {VERSION}\n{clients}Latency min/avg/max: {min}/{mean:.4}/{max}\n\

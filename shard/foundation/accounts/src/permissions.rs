@@ -4,6 +4,9 @@ use bytes::Bytes;
 
 use crate::{Access, Accounts, ClusterPrivilege, Permission, ROOT, UserLimits};
 
+/// The name under which a client of an anonymous network acts, and the name of its role.
+pub const ANONYMOUS: &str = "anonymous";
+
 /// A user's effective permissions, as computed by [`Accounts::permissions_of`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EffectivePermissions {
@@ -30,6 +33,19 @@ impl Accounts {
     /// Returns the permissions of a user who has only this role. An unknown role grants nothing.
     pub fn permissions_of_role(&self, role: &str) -> EffectivePermissions {
         self.union_of(&[role.to_owned()], 0)
+    }
+
+    /// Returns the permissions of a client of an anonymous network: those of the role [`ANONYMOUS`] without its cluster
+    /// privilege, or all keys and compaction if that role does not exist.
+    pub fn anonymous_permissions(&self) -> EffectivePermissions {
+        let mut permissions = self.permissions_of_role(ANONYMOUS);
+        permissions.duty = ClusterPrivilege::None;
+        if self.role(ANONYMOUS).is_none() {
+            let all = Spans(vec![(Bytes::new(), None)]);
+            (permissions.read, permissions.write) = (all.clone(), all);
+            permissions.compacts = true;
+        }
+        permissions
     }
 
     fn union_of(&self, names: &[String], since: u64) -> EffectivePermissions {

@@ -99,7 +99,7 @@ pub async fn listen(
     let addr = listener.local_addr().unwrap().to_string();
     let stop = CancellationToken::new();
     let here = ServingNode {
-        metrics_text: Arc::new(|| "caucus_test 1\n".to_owned()),
+        metrics_text: Arc::new(|_| "caucus_test 1\n".to_owned()),
         node: Arc::new(NoFacts),
         traces: Traces::default(),
         backups: None,

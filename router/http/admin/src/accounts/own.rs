@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use caucus_access::AuthAction;
-use caucus_accounts::ROOT;
+use caucus_accounts::{ANONYMOUS, ROOT};
 use caucus_http_types::accounts::{OwnPermissions, Privilege};
 
 use super::{highest_privilege, permission, shown_duty};
@@ -17,10 +17,20 @@ pub(super) async fn permissions(call: HttpCall<'_>) -> Result<Reply<OwnPermissio
     let known = accessor.enforced_accounts(deadline).await?;
     accessor.allow(AuthAction::SignedIn, deadline).await?;
     let accounts = known.accounts();
-    let user = accessor.user_name().and_then(|name| accounts.user(name));
-    let roles = user.map_or(&[][..], |user| &user.roles);
+    let enabled = accessor.policy().is_auth_enabled(accounts);
+    let roles = match accessor.account_name() {
+        Some(name) => accounts.user(name).map(|user| user.roles.clone()),
+        None => accessor
+            .user_name()
+            .and(accounts.role(ANONYMOUS))
+            .map(|_| vec![ANONYMOUS.to_owned()]),
+    };
+    let roles = roles.unwrap_or_default();
+    // Without its role, the user `anonymous` has all keys.
+    let has_all =
+        roles.iter().any(|role| role == ROOT) || (accessor.is_anonymous() && roles.is_empty());
     let mut permissions = vec![permission::all()];
-    if accounts.is_on() && !roles.iter().any(|role| role == ROOT) {
+    if enabled && !has_all {
         let granted = roles
             .iter()
             .filter_map(|role| accounts.role(role))
@@ -34,10 +44,10 @@ pub(super) async fn permissions(call: HttpCall<'_>) -> Result<Reply<OwnPermissio
     let duty = highest_privilege(|duty| may(AuthAction::ClusterPrivilege(duty)));
     Ok(Reply::uncached(&OwnPermissions {
         duty: shown_duty(duty),
-        enabled: accounts.is_on(),
+        enabled,
         permissions,
         privileges: Vec::from_iter(may(AuthAction::Compact).then_some(Privilege::Compact)),
-        roles: roles.to_vec(),
+        roles,
         user: accessor.user_name().map(str::to_owned),
     }))
 }

@@ -23,18 +23,20 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use caucus_engine::Stats;
+use caucus_frontend::Accessor;
 use caucus_frontend::http::MetricsText;
 use caucus_metrics::{BackgroundTask, Metric};
 use caucus_node::NodeObserver;
 use caucus_process::clock::unix_ms;
-use caucus_tls::Acceptor;
-use metrics::{counter, gauge};
+use caucus_sync::Mutex;
+use caucus_tls::{Acceptor, SecretStatus};
+use metrics::{Gauge, counter, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
 pub(super) use self::data_sizes::sample_data_sizes;
 pub(super) use self::state::MetricSources;
 use self::state::MetricsPage;
-use crate::config::{Config, MemoryPlan};
+use crate::config::{Config, MemoryPlan, PeerTls};
 
 /// The interval at which histogram samples are aggregated, even without scrapes. Each sample uses memory until then.
 const UPKEEP_EVERY: Duration = Duration::from_secs(5);
@@ -94,10 +96,12 @@ caucus_metrics::table! {
     RETENTION = describe_gauge "caucus_node_history_retention" in Count;
     /// The setting cluster.replication, which applies only to a new cluster
     INITIAL_REPLICATION = describe_gauge "caucus_node_initial_replication" in Count;
-    /// The setting tls.peers: 0 off, 1 accept, 2 use, 3 only
+    /// The setting tls.peers: 0 off, 1 accept, 2 use, 3 only; 1 for an open peer port with a secret file
     PEER_MODE = describe_gauge "caucus_tls_peer_mode" in Count;
     /// Unix time at which the certificate of a port expires
     EXPIRES = describe_gauge "caucus_tls_certificate_expires_seconds" in Seconds by "port";
+    /// 1 for the secret file that the node has loaded; while `rotating` is true, the previous CAs are still trusted
+    SECRET = describe_gauge "caucus_tls_secret_info" in Count by "fingerprint" "rotating";
 }
 
 /// The buckets of latency histograms, from 0.1 ms to 10 s.
@@ -135,11 +139,15 @@ pub(super) fn install(
     tokio::spawn(keep_up(recorder.clone()));
     // A scrape of the probe port runs on another runtime.
     let runtime = tokio::runtime::Handle::current();
-    Ok(Arc::new(move || {
+    let secret_gauge = Mutex::new(Gauge::noop());
+    Ok(Arc::new(move |scraper: Option<&Accessor>| {
         for (port, acceptor) in PORTS.iter().zip(&acceptors) {
             if let Some(acceptor) = acceptor {
                 gauge!(EXPIRES, "port" => *port).set(acceptor.expires_at() as f64);
             }
+        }
+        if let Some(secret) = acceptors[0].as_ref().and_then(|acceptor| acceptor.secret()) {
+            record_secret(&secret, &secret_gauge);
         }
         if let Some(node) = node.get() {
             node.router.record_gauges();
@@ -159,6 +167,8 @@ pub(super) fn install(
         page.process(started_at, runtime.metrics().num_alive_tasks());
         if let Some((node, (stats, reported))) = node.get().zip(observed) {
             page.node(node, &stats, &counted);
+            let usage = node.quotas.get().and_then(|quotas| quotas.observe(scraper));
+            quotas::add(&mut page, &usage.unwrap_or_default());
             ring::add_led(&mut page, node.id, &node.host.led_groups(), &reported.usage);
         }
         counted + &page.0
@@ -193,6 +203,15 @@ fn describe_all() -> [&'static [Metric]; 22] {
     ]
 }
 
+/// Sets the gauge of the loaded secret file, and clears that of the `previous` one.
+fn record_secret(secret: &SecretStatus, previous: &Mutex<Gauge>) {
+    let (fingerprint, rotating) = (secret.fingerprint.clone(), secret.is_rotating.to_string());
+    let mut previous = previous.lock().expect("the mutex is not poisoned");
+    previous.set(0.0);
+    *previous = gauge!(SECRET, "fingerprint" => fingerprint, "rotating" => rotating);
+    previous.set(1.0);
+}
+
 async fn keep_up(recorder: PrometheusHandle) {
     let mut tick = tokio::time::interval(UPKEEP_EVERY);
     loop {
@@ -204,7 +223,15 @@ async fn keep_up(recorder: PrometheusHandle) {
 /// Sets the gauges that are fixed at startup.
 pub(super) fn record_settings(memory: &MemoryPlan, config: &Config) {
     gauge!(INITIAL_REPLICATION).set(f64::from(config.cluster.replication));
-    gauge!(PEER_MODE).set(f64::from(config.tls.peers as u8));
+    // The pre-rollback Job of chart 0.6.0 returns to `off` only from `accept`.
+    let adopts_secret =
+        config.tls.peers == PeerTls::Use && config.tls.peer_cert.as_os_str().is_empty();
+    let peer_mode = if adopts_secret {
+        PeerTls::Accept
+    } else {
+        config.tls.peers
+    };
+    gauge!(PEER_MODE).set(f64::from(peer_mode as u8));
     let history = &config.history;
     gauge!(MEMORY).set(memory.memory_bytes as f64);
     gauge!(CACHE_CAPACITY).set(memory.block_cache_bytes as f64);

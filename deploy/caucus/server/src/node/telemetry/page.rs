@@ -46,7 +46,7 @@ const PARTS: [(&str, &[&str]); 18] = [
 ];
 
 /// The description of each label. Label values are bounded, so clients cannot increase the cardinality.
-const LABELS: [(&str, &str); 29] = [
+const LABELS: [(&str, &str); 30] = [
     ("call", "the method of etcd's API, such as `Range`"),
     (
         "cause",
@@ -79,7 +79,14 @@ const LABELS: [(&str, &str); 29] = [
     ("operation", "the ZooKeeper operation, such as `getData`"),
     ("phase", "the phase that `caucus follow status` shows"),
     ("port", "`client`, `peer`"),
-    ("prefix", "a prefix that has a quota"),
+    (
+        "prefix",
+        "the prefix of a quota; with authentication, only for a scraper with the `status` privilege and read permission on it",
+    ),
+    (
+        "quota",
+        "the ID of a quota, which `caucus quota list` shows",
+    ),
     ("protocol", "`http`, `etcd`, `zookeeper`"),
     (
         "queue",

@@ -1,42 +1,51 @@
 //! The usage under quotas. The recorder never drops a series, so these gauges bypass it.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
+use caucus_frontend::metrics::ObservedQuota;
 use metrics_exporter_prometheus::formatting::sanitize_label_value;
 
 use super::state::MetricsPage;
 
 caucus_metrics::table! {
     /// Keys under a prefix with a quota, as last counted by this node
-    KEYS = describe_gauge "caucus_limits_quota_keys" in Count by "prefix";
+    KEYS = describe_gauge "caucus_limits_quota_keys" in Count by "quota" "prefix";
     /// Bytes of keys and values under a prefix with a quota, as last counted by this node
-    BYTES = describe_gauge "caucus_limits_quota_bytes" in Bytes by "prefix";
+    BYTES = describe_gauge "caucus_limits_quota_bytes" in Bytes by "quota" "prefix";
 }
 
-/// Appends the keys and the bytes of each prefix.
-pub(super) fn add(page: &mut MetricsPage, usage: &[(Bytes, u64, u64)]) {
-    // Binary prefixes can share a label, and a series must not appear twice.
-    let series = BTreeMap::from_iter(usage.iter().map(|(prefix, keys, bytes)| {
-        let label = sanitize_label_value(&String::from_utf8_lossy(prefix));
-        (format!("{{prefix=\"{label}\"}}"), (*keys, *bytes))
+/// Appends the keys and the bytes under each quota.
+pub(super) fn add(page: &mut MetricsPage, usage: &[ObservedQuota]) {
+    let labels = Vec::from_iter(usage.iter().map(|quota| match &quota.prefix {
+        Some(prefix) => {
+            let prefix = sanitize_label_value(&String::from_utf8_lossy(prefix));
+            format!("{{quota=\"{}\",prefix=\"{prefix}\"}}", quota.id)
+        }
+        None => format!("{{quota=\"{}\"}}", quota.id),
     }));
-    let keys = series.iter().map(|(labels, used)| (labels, used.0));
-    page.family(METRICS, KEYS, keys);
-    let bytes = series.iter().map(|(labels, used)| (labels, used.1));
-    page.family(METRICS, BYTES, bytes);
+    let keys = usage.iter().map(|quota| quota.keys);
+    page.family(METRICS, KEYS, labels.iter().zip(keys));
+    let bytes = usage.iter().map(|quota| quota.bytes);
+    page.family(METRICS, BYTES, labels.iter().zip(bytes));
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[test]
-    fn quota_labels_are_escaped_and_unique() {
+    fn a_prefix_label_is_escaped_or_omitted() {
         let mut page = MetricsPage::default();
-        let usage = [b"\"\n\xfe", b"\"\n\xff"].map(|prefix| (Bytes::from_static(prefix), 1, 2));
+        let prefixes = [("a", Some(Bytes::from_static(b"\"\n\xfe"))), ("b", None)];
+        let usage = prefixes.map(|(id, prefix)| ObservedQuota {
+            id: id.to_owned(),
+            prefix,
+            keys: 1,
+            bytes: 2,
+        });
         add(&mut page, &usage);
         let samples = Vec::from_iter(page.0.lines().filter_map(|line| line.strip_prefix(KEYS)));
-        assert_eq!(samples, ["{prefix=\"\\\"\\n\u{fffd}\"} 1"]);
+        let named = "{quota=\"a\",prefix=\"\\\"\\n\u{fffd}\"} 1";
+        assert_eq!(samples, [named, "{quota=\"b\"} 1"]);
     }
 }

@@ -146,9 +146,6 @@ impl MetricsPage {
             self.add(FAILED, failed_proposals(counted));
         }
         self.database(stats);
-        if let Some(usage) = watched.quotas.get().and_then(QuotaObserver::observe) {
-            super::quotas::add(self, &usage);
-        }
         if let Some(activity) = watched.activity.get().and_then(Weak::upgrade) {
             super::users::add(self, &activity.user_series());
         }
