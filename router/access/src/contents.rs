@@ -184,7 +184,7 @@ impl Accessor {
             ..Listing::default()
         };
         let mut keys = KeyPager {
-            router: self.clone(),
+            router: self.requiring_all_znodes(),
             listing,
         };
         let page = keys.page(deadline).await?;
@@ -267,7 +267,7 @@ impl Accessor {
         until: Revision,
         deadline: Instant,
     ) -> Result<ChangeReader, ContentsError> {
-        let mut watches = self.watches();
+        let mut watches = self.requiring_all_znodes().watches();
         let spec = WatchSpec {
             start: Bytes::new(),
             end: Some(Bytes::new()),
@@ -422,6 +422,7 @@ async fn next_changes(
         };
         let (events, through) = match update {
             Ok(WatchUpdate::Events { events, through }) => (events, through),
+            Ok(WatchUpdate::Ended(WatchEnd::Denied(denial))) => return failed(denial.to_string()),
             Ok(WatchUpdate::Ended(end)) => return failed(format!("{end:?}")),
             Err(_) => return failed(CHANGES_TIMED_OUT.to_owned()),
         };

@@ -231,7 +231,8 @@ impl RangeStreamReader {
         Ok(RangeResponse {
             header: Some(self.etcd.header(self.current)),
             kvs,
-            more: self.count > self.sent,
+            // The count includes the znodes that an ACL has omitted.
+            more: self.wanted == 0 && self.count > self.sent,
             count: self.count as i64,
         })
     }

@@ -46,6 +46,7 @@ pub(super) fn operations() -> Vec<Operation> {
             )
             .query(PARAMS)
             .limit(PAGE_KEYS_MAX, "keys per page")
+            .header("Caucus-Complete", "`true` fails the request instead of omitting a znode whose ACL forbids reading")
             .returns::<shown::Page>(200)
             .returns_as::<ListingLine>(200, super::media::NDJSON)
             .fails(&[Code::Compacted, Code::FutureRevision, Code::InvalidCursor]),

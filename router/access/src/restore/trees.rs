@@ -194,9 +194,14 @@ impl ImportUnit {
                 ));
             }
         }
+        // A restore that may overwrite any znode may also compare it.
+        let mut reader = accessor.clone();
+        if accessor.znode_importer() == 0 {
+            reader = reader.without_znode_acls();
+        }
         for some in guarded.chunks_mut(READS_MAX) {
             let reads = Vec::from_iter(some.iter().map(|(key, ..)| Op::Get { key: key.clone() }));
-            let responses = accessor.batch(reads, deadline).await;
+            let responses = reader.batch(reads, deadline).await;
             for ((key, wanted, guard), response) in some.iter_mut().zip(responses) {
                 let BatchOpResponse::Read(read) = response? else {
                     return Err(raced());

@@ -49,7 +49,7 @@ impl Accessor {
             from: Some(from),
             ..WatchSpec::default()
         };
-        let mut watches = self.watches();
+        let mut watches = self.requiring_all_znodes().watches();
         watches.pace(COLLECT_FOR);
         watches.open(WATCH, &spec, deadline).await?;
         let feed = StandbyFeed {

@@ -1,7 +1,8 @@
 //! The key layout and ACL checks for znodes. Performs no I/O.
 //!
 //! A *tree* is one ZooKeeper namespace. All of its keys begin with `/@zk/NAME/` and therefore lie in one vnode. Znodes
-//! are ordinary keys that any protocol may read, but groups allow only ZooKeeper clients to create or delete them.
+//! are ordinary keys that any protocol may read under their ACLs, but groups allow only ZooKeeper clients to create or
+//! delete them.
 //!
 //! ```
 //! use caucus_api::znode;
@@ -22,6 +23,8 @@ use crate::{ZnodeKind, ZnodeStepKind};
 
 /// The key prefix of all trees.
 pub const TREES: &[u8] = b"/@zk/";
+/// The request header that makes a listing or a watch fail instead of omitting a znode that its ACL protects.
+pub const COMPLETE_HEADER: &str = "caucus-complete";
 /// The key suffix of the znode `/`. The root prefix without its trailing `/` would hash to another vnode. The suffix is
 /// unambiguous, because no znode name contains a byte below 0x20.
 const TOP: &[u8] = b"\0/root";

@@ -28,11 +28,17 @@ fn running_ensemble_is_imported() {
     let dir = tempfile::tempdir().expect("a folder");
     let state = dir.path().join("copy.state");
     let import = format!(
-        "import zookeeper --from {} --auth super:secret --resume {} -o json",
+        "--user root:secret import zookeeper --from {} --auth super:secret --resume {} -o json",
         zookeeper.address(),
         state.display()
     );
     let endpoints = cluster.endpoints();
+    // A later pass reads the copied znodes, of which one is protected.
+    run_at(
+        &endpoints,
+        "user set root --roles root --new-password secret",
+    )
+    .succeeds();
     let copy = || run_at(&endpoints, &import[..]).json();
     run(async {
         let source = zookeeper.address();
@@ -76,7 +82,10 @@ fn running_ensemble_is_imported() {
     let files = zookeeper.kill();
     let (data, state) = (files.path().join("data"), state.display());
     let last = format!("--data-dir {} --resume {state} -o json", data.display());
-    let last = run_at(&endpoints, &format!("import zookeeper {last}")[..]).json();
+    let last = format!("import zookeeper {last}");
+    let anonymous = run_at(&endpoints, &last[..]);
+    assert!(anonymous.stderr.contains("--user root"), "{anonymous:?}");
+    let last = run_at(&endpoints, &format!("--user root:secret {last}")[..]).json();
     assert_eq!((&last["nodes"], &last["copied"]), (&8.into(), &0.into()));
     run(look(&address(&cluster, 2)));
     tree_is_deleted_only_as_a_whole(&cluster);

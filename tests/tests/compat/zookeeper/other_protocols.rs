@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use caucus_tests::process::run_at;
 use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper_wire::client::Client;
 use caucus_zookeeper_wire::{Code, MultiStepResult, Request, ZkResponse};
 use serde_json::json;
 
-use crate::zookeeper::calls::{call, create, read};
+use crate::zookeeper::calls::{call, create, create_for, read};
 use crate::zookeeper::{SESSION_MS, address, run};
 
 async fn session(cluster: &DevCluster) -> Client {
@@ -35,6 +36,26 @@ fn a_put_advances_the_mtime_and_a_delete_is_refused() {
     assert_eq!(response["results"][0]["error"]["code"], "invalid_request");
     let response = http.post("/v3/kv/deleterange", &json!({"key": "L0B6ay9tYWluL2E="}));
     assert_eq!(response.status, 400, "{}", response.text());
+}
+
+#[test]
+fn only_root_copies_a_protected_znode_while_authentication_is_disabled() {
+    let [cluster, target] = [1; 2].map(|nodes| DevCluster::start(Options::nodes(nodes)));
+    let directory = tempfile::tempdir().expect("a directory");
+    run(async {
+        let protected = create_for("/a", 0, ("sasl", "ann"));
+        call(&mut session(&cluster).await, protected).await.unwrap();
+    });
+    let endpoints = cluster.endpoints();
+    let caucus = |args: &str| run_at(&endpoints, args);
+    caucus("user set root --roles root --new-password secret").succeeds();
+    let backup = format!("backup create {}/backups", directory.path().display());
+    for copy in ["kv export", &backup] {
+        caucus(copy).assert_stderr(1, &["`/@zk/main/a`", "--user root"]);
+        caucus(&format!("--user root:secret {copy}")).succeeds();
+    }
+    let import = format!("import etcd --skip-users --from {endpoints}");
+    run_at(&target.endpoints(), &import[..]).assert_stderr(1, &["znodes with ACLs"]);
 }
 
 #[test]

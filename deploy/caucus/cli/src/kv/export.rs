@@ -1,7 +1,9 @@
 //! `caucus kv export`: prints keys and values as NDJSON.
 
 use bytes::Bytes;
+use caucus_api::znode::COMPLETE_HEADER;
 use caucus_http_types::kv::{Page, Record};
+use hyper::header::HeaderName;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
@@ -41,6 +43,7 @@ pub(super) async fn run(args: Args) -> Result<(), Fatal> {
     let endpoints = args.cluster.connect()?;
     let mut pages = Pages::new(format!("/v1/kv?prefix={}", encoded(&args.prefix)), None);
     pages.may_fall_back = true;
+    pages.requires_all = true;
     let (mut count, mut leased) = (0, 0);
     // The output of a pipeline may appear on the terminal, where a bar would overwrite it.
     let is_file = std::fs::metadata("/dev/stdout").is_ok_and(|output| output.is_file());
@@ -88,6 +91,8 @@ pub(super) struct Pages {
     cursor: Option<String>,
     /// Whether serializable reads may continue the listing. A former primary returns leased keys only to those.
     may_fall_back: bool,
+    /// Whether the listing fails instead of omitting a znode that its ACL protects.
+    requires_all: bool,
 }
 
 impl Pages {
@@ -98,6 +103,7 @@ impl Pages {
             left: limit.unwrap_or(u64::MAX),
             cursor: None,
             may_fall_back: false,
+            requires_all: false,
         }
     }
 
@@ -109,7 +115,12 @@ impl Pages {
         let body = loop {
             let path = Query(format!("{}&limit={}", self.base, self.left.min(PAGE_KEYS)));
             let path = path.with("cursor", self.cursor.as_ref());
-            match endpoints.send(&get(path.0)).await {
+            let mut request = get(path.0);
+            if self.requires_all {
+                let header = HeaderName::from_static(COMPLETE_HEADER);
+                request = request.header(header, "true").map_err(Fatal::failed)?;
+            }
+            match endpoints.send(&request).await {
                 Err(error) if self.may_fall_back && error.code() == Some("following") => {
                     crate::notice!("warning: {error}; the keys may be outdated");
                     self.base.push_str("&consistency=serializable");

@@ -16,7 +16,7 @@ use caucus_cli::endpoints::{ApiRequest, Endpoints};
 use caucus_cli::fatal::Fatal;
 use caucus_http_types::kv::Page;
 use caucus_sdk::encoded;
-use http::Method;
+use http::{HeaderName, Method};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -231,7 +231,9 @@ async fn list_hashes(target: &Endpoints, root: &[u8]) -> Result<HashMap<Bytes, i
     let first = format!("/v1/kv?prefix={}", encoded(&String::from_utf8_lossy(root)));
     let (mut next, mut found) = (Some(first.clone()), HashMap::new());
     while let Some(path) = next {
-        let page: Page = target.send_for(&ApiRequest::new(Method::GET, path)).await?;
+        let complete = HeaderName::from_static(znode::COMPLETE_HEADER);
+        let request = ApiRequest::new(Method::GET, path).header(complete, "true");
+        let page: Page = target.send_for(&request.map_err(Fatal::failed)?).await?;
         for item in page.items {
             let data = match (&item.value64, item.value.get()) {
                 (Some(binary), _) => STANDARD.decode(binary).map_err(Fatal::failed)?,

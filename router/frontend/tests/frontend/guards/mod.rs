@@ -5,5 +5,7 @@ mod clients;
 mod inventory;
 mod messages;
 mod node;
+mod policy;
 mod table;
 mod trials;
+mod znodes;
