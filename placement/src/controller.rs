@@ -12,6 +12,7 @@ mod unstarted;
 use std::sync::Arc;
 use std::time::Duration;
 
+use caucus_accounts::{Accounts, Change as AccountsChange, ROOT, UserSpec};
 use caucus_metrics::BackgroundTask;
 use caucus_planted as planted;
 use caucus_raft::{Confirmed, Group, TRANSFER_TIMEOUT};
@@ -317,7 +318,7 @@ fn administer(
     is_due.then_some(Command::RaiseLevel(level))
 }
 
-/// Returns the next command of a new cluster: the raise of its format level, and then the creation of its first groups.
+/// Returns the next command of a new cluster: the raise of its format level, its authentication, and then its first groups.
 fn create_groups(
     catalog: &Catalog,
     health: &Health,
@@ -339,9 +340,29 @@ fn create_groups(
         return Some(Command::RaiseLevel(level));
     }
     floor::check(catalog).ok()?;
+    if let Some(change) = enable_authentication(catalog.accounts(), &beginning.bootstrap) {
+        return Some(Command::ChangeAccounts(change));
+    }
     // Planning fails only if there is no node. The next registration changes the catalog and triggers a retry.
     let groups = planner::initial(catalog, usable);
     groups.ok().map(Command::CreateGroups)
+}
+
+/// Returns the next change that a new cluster needs to have authentication.
+fn enable_authentication(accounts: &Accounts, bootstrap: &Bootstrap) -> Option<AccountsChange> {
+    let secret = bootstrap
+        .authentication
+        .as_ref()
+        .filter(|_| !accounts.is_on())?;
+    let roles = vec![ROOT.to_owned()];
+    Some(match accounts.user(ROOT) {
+        Some(root) if root.roles == roles => AccountsChange::EnableAuth(secret.0.to_vec().into()),
+        Some(_) | None => AccountsChange::SetUser(UserSpec {
+            name: ROOT.to_owned(),
+            roles,
+            ..UserSpec::default()
+        }),
+    })
 }
 
 /// Returns the highest format level that all registered nodes support, or 0 without nodes. A node that has not reported

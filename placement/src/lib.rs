@@ -54,7 +54,7 @@ mod work;
 pub use machine::{ApplyResult, CatalogMachine, canonical_state, machine};
 pub use metrics::describe as describe_metrics;
 pub use oracle::BLOCK_REVISIONS_MAX;
-pub use parts::{Bootstrap, PlacementClock, PlacementParts, Voter};
+pub use parts::{Authentication, Bootstrap, PlacementClock, PlacementParts, Voter};
 pub use service::{Placement, record_gauges};
 pub use view::{AppliedCeiling, CatalogView};
 

@@ -63,4 +63,16 @@ pub struct Bootstrap {
     pub initial_nodes: u32,
     /// The creation time in Unix milliseconds. Informational only.
     pub created_at_ms: u64,
+    /// If set, the cluster has authentication and a user `root` without a password before it has any data group.
+    pub authentication: Option<Authentication>,
+}
+
+/// The random secret that signs the tokens of a new cluster.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Authentication(pub [u8; 32]);
+
+impl std::fmt::Debug for Authentication {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Authentication").finish_non_exhaustive()
+    }
 }

@@ -158,6 +158,7 @@ impl PlacementTestNode {
                 replication: 3,
                 initial_nodes,
                 created_at_ms: 1,
+                authentication: None,
             },
             random: [node as u8; 16],
             liveness: liveness::Options::default(),

@@ -37,6 +37,7 @@ pub(super) fn beginning() -> ClusterInitSettings {
             replication: 3,
             initial_nodes: 2,
             created_at_ms: 5,
+            authentication: None,
         },
     }
 }

@@ -210,6 +210,20 @@ impl LastKnown {
     }
 }
 
+/// Whether the accounts that a node has stored say that authentication is disabled.
+///
+/// # Errors
+///
+/// The engine fails.
+pub fn is_authentication_disabled(engine: &dyn Engine) -> Result<bool, Error> {
+    match read_accounts(engine) {
+        Ok(accounts) => Ok(accounts.is_some_and(|accounts| !accounts.is_on())),
+        // The node replaces unreadable accounts with those of the cluster.
+        Err(Error::Corruption { .. }) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 fn read_accounts(engine: &dyn Engine) -> Result<Option<Accounts>, Error> {
     let mut records = Vec::new();
     for number in 0..Accounts::RECORDS {

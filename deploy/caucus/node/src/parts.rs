@@ -24,6 +24,9 @@ pub enum Error {
     /// The cluster rejected the node's registration.
     #[error("the cluster refuses this node: {0}")]
     Refused(String),
+    /// No initial node has data, and [`NodeSettings::creation_refusal`] forbids a new cluster.
+    #[error("refusing to create a new cluster: {0}")]
+    NoCluster(String),
     /// The system failed to provide random bytes, or the placement group failed to initialize.
     #[error("cannot start: {0}")]
     System(String),
@@ -52,6 +55,8 @@ pub struct NodeSettings {
     pub seeds: Vec<String>,
     /// The parameters for bootstrapping the cluster.
     pub bootstrap: Bootstrap,
+    /// The reason why this node must not create a cluster, if there is one.
+    pub creation_refusal: Option<String>,
     /// The Raft options of all replicas.
     pub raft: caucus_raft::Options,
     /// The options of the data groups.

@@ -168,7 +168,8 @@ impl Registration {
     ///
     /// # Errors
     ///
-    /// [`Error::Refused`] if the group has registered this node with a different storage ID.
+    /// [`Error::Refused`] if the group has registered this node with a different storage ID, and
+    /// [`Error::NoCluster`].
     pub(crate) async fn admit(
         &self,
         settings: &NodeSettings,
@@ -202,7 +203,12 @@ impl Registration {
         let mut has_warned = false;
         loop {
             if host.is_first_start(group, &others, FIRST_TIMEOUT).await {
-                return Ok(true);
+                let Some(reason) = settings.creation_refusal.clone() else {
+                    return Ok(true);
+                };
+                // The other members need this node's response to reach the same conclusion.
+                sleep(FIRST_TIMEOUT * 2 * others.len() as u32).await;
+                return Err(Error::NoCluster(reason));
             }
             if self.attempt(FIRST_TIMEOUT).await?.is_some() {
                 return Ok(true);

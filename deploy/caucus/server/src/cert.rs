@@ -1,8 +1,7 @@
-//! `caucus cert`: certificates for development and testing, signed by a CA in the same directory.
+//! `caucus cert`: certificates for development and testing, signed by CAs in the same directory.
 
 use std::fs;
 use std::io::Write as _;
-use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -17,18 +16,19 @@ use rcgen::{
 };
 use time::{Duration, OffsetDateTime};
 
-use crate::config::{PeerTls, Tls};
+use crate::config::{PeerTls, Tls, is_host};
 
 /// The validity of the CA, which must outlast the certificates that it signs.
 const CA_VALIDITY_DAYS: i64 = 3650;
 /// The time by which certificates are backdated to allow for clock skew.
 const BACKDATE: Duration = Duration::DAY;
 
-/// Generate certificates for development and testing, and a CA to sign them if none exists.
+/// Generate certificates for development and testing, and CAs to sign them if none exist.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Writes ca.crt and ca.key (the signing key: keep it secret); node.crt and node.key, for both ports of a \
- node;\nclient.crt and client.key, for mutual TLS.\n\nExamples:\n  caucus cert --host \
+    after_help = "Writes ca.crt and ca.key (the signing key: keep it secret); node.crt and node.key, for the client port;\n\
+ client.crt and client.key, for mutual TLS; and peer.crt and peer.key for the peer port, with their own CA in peer-ca.crt.\nA \
+ cluster from `caucus init` needs none of these files.\n\nExamples:\n  caucus cert --host \
  db1.example.org,10.0.0.1 --dir certs\n  caucus server --set tls.cert=certs/node.crt --set \
  tls.key=certs/node.key\n  caucus --endpoints https://db1.example.org:7400 --cacert certs/ca.crt kv list /"
 )]
@@ -64,8 +64,7 @@ pub fn run(args: &Args) -> Result<(), Fatal> {
 fn host_names(given: &[String]) -> Result<Vec<String>, Fatal> {
     let checked = |host: &String| {
         let name = host.trim_matches(['[', ']']);
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._*".contains(c);
-        match name.parse::<IpAddr>().is_ok() || name.chars().all(is_allowed) {
+        match is_host(name) {
             true => Ok(name.to_owned()),
             false => Err(Fatal::setup(format!(
                 "--host: `{host}` is not a host name or an IP address; omit any scheme and port"
@@ -77,23 +76,18 @@ fn host_names(given: &[String]) -> Result<Vec<String>, Fatal> {
 
 /// Returns a node configuration with TLS on both ports, using the certificates in a directory.
 pub(crate) fn of_nodes(dir: &Path) -> Tls {
-    let (cert, key, ca) = (
-        dir.join("node.crt"),
-        dir.join("node.key"),
-        dir.join("ca.crt"),
-    );
     Tls {
-        cert: cert.clone(),
-        key: key.clone(),
+        cert: dir.join("node.crt"),
+        key: dir.join("node.key"),
         peers: PeerTls::Only,
-        peer_cert: cert,
-        peer_key: key,
-        peer_ca: ca,
+        peer_cert: dir.join("peer.crt"),
+        peer_key: dir.join("peer.key"),
+        peer_ca: dir.join("peer-ca.crt"),
         ..crate::config::Config::default().tls
     }
 }
 
-/// Generates a node certificate and a client certificate, signed by the CA in the directory.
+/// Generates the certificates of a node and of a client, signed by the CAs in the directory.
 pub(crate) fn make(
     dir: &Path,
     hosts: &[String],
@@ -104,7 +98,8 @@ pub(crate) fn make(
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let now = now.map_or(0, |since| since.as_secs() as i64);
     let now = OffsetDateTime::from_unix_timestamp(now).map_err(Fatal::failed)?;
-    let ca_issuer = ca_issuer(dir, now)?;
+    let peer_issuer = ca_issuer(dir, "peer-ca", now)?;
+    let ca_issuer = ca_issuer(dir, "ca", now)?;
     let until = now + valid;
 
     let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
@@ -122,18 +117,30 @@ pub(crate) fn make(
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
     write(dir, "node", &node, &ca_issuer)?;
+    write(dir, "peer", &node, &peer_issuer)?;
     let mut user = signed(client, Vec::new(), (now, until))?;
     user.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     write(dir, "client", &user, &ca_issuer)
 }
 
-fn ca_issuer(dir: &Path, now: OffsetDateTime) -> Result<Issuer<'static, KeyPair>, Fatal> {
-    let (cert, key) = (dir.join("ca.crt"), dir.join("ca.key"));
+fn ca_issuer(
+    dir: &Path,
+    name: &str,
+    now: OffsetDateTime,
+) -> Result<Issuer<'static, KeyPair>, Fatal> {
+    let (cert, key) = (
+        dir.join(format!("{name}.crt")),
+        dir.join(format!("{name}.key")),
+    );
     if cert.exists() || key.exists() {
         return existing_issuer(&Identity { cert, key });
     }
     let until = now + Duration::days(CA_VALIDITY_DAYS);
-    let mut params = signed("Caucus laboratory", Vec::new(), (now, until))?;
+    let mut params = signed(
+        &format!("Caucus laboratory {name}"),
+        Vec::new(),
+        (now, until),
+    )?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let pair = KeyPair::generate().map_err(Fatal::failed)?;

@@ -7,6 +7,9 @@ use crate::{config, identity};
 
 impl From<config::Error> for Fatal {
     fn from(error: config::Error) -> Self {
+        if error.is_transient {
+            return Fatal::failed(error);
+        }
         Fatal::setup(error)
     }
 }

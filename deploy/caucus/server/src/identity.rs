@@ -12,6 +12,7 @@ pub(crate) mod set_aside;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::num::NonZeroU32;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use caucus_engine::AtPath;
@@ -104,6 +105,9 @@ struct DataDirIdentity {
     /// Set if the directory was created to replace a node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     rejoin: Option<Rejoined>,
+    /// Whether the node required credentials at its last start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    requires_credentials: bool,
 }
 
 /// The origin of a directory whose node has its ID assigned by the cluster, whatever the configuration says.
@@ -190,6 +194,22 @@ impl DataDir {
         })
     }
 
+    /// Whether the node required credentials at its last start.
+    pub(crate) fn requires_credentials(&self) -> bool {
+        self.identity.requires_credentials
+    }
+
+    /// Records whether the node requires credentials.
+    pub(crate) fn set_requires_credentials(
+        &mut self,
+        requires_credentials: bool,
+    ) -> Result<(), Error> {
+        self.replace(DataDirIdentity {
+            requires_credentials,
+            ..self.identity.clone()
+        })
+    }
+
     /// Persists the result of the registration. Fails if different IDs are already stored.
     pub(crate) fn remember(&mut self, node: NonZeroU32, cluster_id: &[u8]) -> Result<(), Error> {
         let cluster_id = HEXLOWER.encode(cluster_id);
@@ -227,6 +247,11 @@ impl DataDir {
         }
         Ok(())
     }
+}
+
+/// Returns the ID in a data directory without locking it. [`DataDir::open`] reports any error.
+pub(crate) fn stored_node(dir: &Path) -> Option<u32> {
+    Some(read(dir).ok()??.node?.get())
 }
 
 fn system(dir: &Path) -> impl Fn(io::Error) -> Error {
@@ -291,6 +316,11 @@ fn check(
     mut found: DataDirIdentity,
     config: &ValidatedConfig,
 ) -> Result<DataDirIdentity, Error> {
+    // A failed attempt to join leaves nothing that belongs to a cluster.
+    if found.node.is_none() && found.cluster_name != config.cluster.name {
+        found.cluster_name.clone_from(&config.cluster.name);
+        write(dir, &found)?;
+    }
     if found.cluster_name != config.cluster.name {
         return Err(Error::OtherCluster {
             dir: dir.to_owned(),
@@ -342,22 +372,46 @@ fn create(
         cluster_id: None,
         node: config.node_id().filter(|_| rejoin.is_none()),
         rejoin,
+        requires_credentials: false,
         storage_id: HEXLOWER.encode(&storage_id),
     };
     write(dir, &identity)?;
     Ok(identity)
 }
 
-/// Creates a directory and its parents, and syncs them so that they survive a power loss.
+/// Creates a private directory and its parents, and syncs them so that they survive a power loss.
 fn make(path: &Path) -> io::Result<()> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
     let missing: Vec<&Path> = path.ancestors().take_while(is_missing).collect();
-    fs::create_dir_all(path)?;
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)?;
+    make_private(path)?;
     for dir in missing {
         let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
         sync(parent.unwrap_or(Path::new(".")))?;
     }
     Ok(())
+}
+
+/// Removes the access of other users. Only its owner can do that to a mount point, so the store is protected separately.
+fn make_private(dir: &Path) -> io::Result<()> {
+    let restrict = |dir: &Path| match fs::metadata(dir)?.permissions().mode() {
+        mode if mode & 0o007 == 0 => Ok(()),
+        mode => fs::set_permissions(dir, fs::Permissions::from_mode(mode & !0o007)),
+    };
+    match restrict(dir) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            let directories = fs::read_dir(dir)?.flatten().map(|entry| entry.path());
+            // A directory of another owner, such as lost+found, has no data of the node.
+            directories
+                .filter(|path| path.is_dir())
+                .for_each(|path| _ = restrict(&path));
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 fn sync(dir: &Path) -> io::Result<()> {

@@ -7,6 +7,7 @@
 mod assertions;
 pub mod cert;
 mod config;
+mod creation;
 pub mod dev;
 mod exit_deadline;
 mod fatal;

@@ -12,7 +12,8 @@ use caucus_process::stderr;
 use caucus_process::stdout::print_bytes;
 use rustix::fs::Mode;
 use rustix::process::{
-    umask,     Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
+    Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
+    umask,
 };
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -99,7 +100,10 @@ impl ConfigArgs {
     }
 
     /// Returns the unvalidated settings of the local node, if the options identify one.
-    pub fn machine_settings(self, secret: Option<PathBuf>) -> Result<Option<MachineSettings>, Fatal> {
+    pub fn machine_settings(
+        self,
+        secret: Option<PathBuf>,
+    ) -> Result<Option<MachineSettings>, Fatal> {
         if !self.names_a_node() {
             return Ok(None);
         }
@@ -108,7 +112,8 @@ impl ConfigArgs {
             client: config.listen.client,
             secret: config.security.secret(),
             has_tls: config.has_client_tls(),
-            requires_credentials: config.requires_credentials() && config.node.roles.contains(&NodeRole::Router),
+            requires_credentials: config.requires_credentials()
+                && config.node.roles.contains(&NodeRole::Router),
             reserve_bytes: config.storage.free_space_reserve_bytes,
             files_wanted: config.files_wanted(),
             idempotency_rate: config.idempotency.rate_warning(),
@@ -190,7 +195,11 @@ pub fn join(args: JoinArgs, commit: &'static str) -> Result<(), Fatal> {
     }
     let NodeArgs { secret, config } = args.node;
     let is_piped = config.is_piped();
-    serve(layers(config, secret, Some(&listed(&args.seed)))?, is_piped, commit)
+    serve(
+        layers(config, secret, Some(&listed(&args.seed)))?,
+        is_piped,
+        commit,
+    )
 }
 
 /// Runs `caucus config reference` or `caucus config check`.
@@ -231,7 +240,11 @@ fn startable(layers: Layers) -> Result<(ValidatedConfig, Vec<String>), Fatal> {
 }
 
 /// Merges all sources of the configuration. `seeds` are those of `caucus join`.
-fn layers(args: ConfigArgs, secret: Option<PathBuf>, seeds: Option<&[String]>) -> Result<Layers, config::Error> {
+fn layers(
+    args: ConfigArgs,
+    secret: Option<PathBuf>,
+    seeds: Option<&[String]>,
+) -> Result<Layers, config::Error> {
     let mut layers = config::file_and_environment(args.config.as_deref())?;
     let secret = secret.map(|file| file.to_string_lossy().into_owned());
     let named = [
@@ -251,9 +264,11 @@ fn layers(args: ConfigArgs, secret: Option<PathBuf>, seeds: Option<&[String]>) -
         layers = layers.assignment(assignment)?;
     }
     if let Some(seeds) = seeds {
-        layers = layers
-            .force("node.id", "0", "caucus join")?
-            .force("node.roles", "router,shard,placement", "caucus join")?;
+        layers = layers.force("node.id", "0", "caucus join")?.force(
+            "node.roles",
+            "router,shard,placement",
+            "caucus join",
+        )?;
         if !seeds.is_empty() {
             layers = layers.set("cluster.seeds", &seeds.join(","), "--seed")?;
         }

@@ -251,6 +251,7 @@ pub(crate) fn settings(plan: &SimPlan, id: HostId) -> NodeSettings {
         consistency: caucus_node::ConsistencyOptions::default(),
         node: number,
         rejoin_after_data_loss: false,
+        creation_refusal: None,
         roles: caucus_ring::Roles {
             shard: is_node,
             router: !is_node,
@@ -267,6 +268,7 @@ pub(crate) fn settings(plan: &SimPlan, id: HostId) -> NodeSettings {
             replication: plan.nodes.min(3) as u32,
             initial_nodes: plan.nodes as u32,
             created_at_ms: 0,
+            authentication: None,
         },
         raft: caucus_raft::Options {
             log_bytes_max: plan.log_bytes_max,

@@ -1,6 +1,7 @@
 //! Loads and merges the sources of a configuration.
 
 mod environment;
+mod secret;
 
 use std::fmt::Display;
 use std::path::Path;
@@ -13,12 +14,26 @@ use super::{Config, REFERENCE, ValidatedConfig};
 
 /// An error in a configuration. The message is always one line.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct Error(String);
+#[error("{message}")]
+pub(crate) struct Error {
+    message: String,
+    /// Whether the network may resolve the error, for example during a boot.
+    pub(crate) is_transient: bool,
+}
 
 impl Error {
     fn new(source_name: &str, message: impl Display) -> Error {
-        Error(format!("{source_name}: {message}"))
+        Error {
+            message: format!("{source_name}: {message}"),
+            is_transient: false,
+        }
+    }
+
+    fn transient(message: String) -> Error {
+        Error {
+            message,
+            is_transient: true,
+        }
     }
 
     /// `hint` suggests the intended name.
@@ -57,8 +72,9 @@ impl Layers {
     /// Merges a file over the existing layers.
     pub(crate) fn file(self, path: &Path) -> Result<Self, Error> {
         let source_name = path.display().to_string();
-        let bytes = std::fs::read(path)
-            .map_err(|cause| Error(format!("cannot read configuration {source_name}: {cause}")))?;
+        let bytes = std::fs::read(path).map_err(|cause| {
+            Error::new(&format!("cannot read configuration {source_name}"), cause)
+        })?;
         let text = text::decode(&bytes, None);
         let text = text.map_err(|error| Error::new(&source_name, error.to_string()))?;
         let table = text.parse::<Table>();

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   caucus.toml ◀── file ◀── CAUCUS_SECTION_FIELD ◀── --set, flags      load
-//!        └───────────────▶ Config ── validate ──▶ ValidatedConfig
+//!        └── secret file ─▶ Config ── validate ──▶ ValidatedConfig
 //! ```
 //!
 //! Invariant: an unknown field from any source causes an error that names the field.
@@ -17,6 +17,7 @@ mod dns;
 mod load;
 mod memory;
 mod secrets;
+mod security;
 mod tls;
 mod validate;
 
@@ -33,6 +34,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use checked::ValidatedConfig;
 pub(crate) use load::{Error, Layers, file_and_environment};
 pub(crate) use memory::{MemoryPlan, memory_share, number_after};
+pub(crate) use security::{OpenPort, is_host};
 pub(crate) use tls::{PeerTls, Tls, is_pipe};
 pub(crate) use validate::host_port;
 
@@ -45,6 +47,7 @@ pub(crate) const REFERENCE: &str = include_str!("../../../../config/caucus.toml"
 pub(crate) struct Config {
     pub(crate) node: NodeConfig,
     pub(crate) listen: Listen,
+    pub(crate) security: security::Security,
     pub(crate) tls: Tls,
     pub(crate) cluster: ClusterConfig,
     pub(crate) raft: Raft,
@@ -123,6 +126,7 @@ pub(crate) struct ClusterConfig {
     pub(crate) name: String,
     pub(crate) initial_placement: Vec<PlacementMember>,
     pub(crate) initial_nodes: u32,
+    pub(crate) create_before: String,
     pub(crate) groups: u32,
     pub(crate) vnodes: u32,
     pub(crate) replication: u32,
@@ -353,6 +357,7 @@ pub(crate) struct Backup {
     pub(crate) full_every_hours: u64,
     pub(crate) keep_days: u64,
     pub(crate) key_file: PathBuf,
+    pub(crate) unencrypted: bool,
 }
 
 /// Request tracing.

@@ -3,8 +3,10 @@
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use caucus_tls::{ClientFiles, Identity, ServerFiles, Version};
+use caucus_tls::{ClientFiles, Holder, Identity, Issued, ServerFiles, Version};
 use serde::{Deserialize, Serialize};
+
+use super::Config;
 
 /// The TLS settings of both ports. An empty path or list means that the setting is unset.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -69,7 +71,7 @@ impl Tls {
         pipes.map(|it| it.0).collect()
     }
 
-    pub(super) fn validate(&self) -> Result<(), String> {
+    pub(super) fn validate(&self, has_secret: bool) -> Result<(), String> {
         let [files @ .., _client_ca, _client_crl, _peer_ca, _peer_crl] = self.files();
         let is_inline = |path: &Path| path.to_string_lossy().contains("-----BEGIN");
         if let Some((field, _)) = files.iter().find(|(_, path)| is_inline(path)) {
@@ -82,49 +84,61 @@ impl Tls {
             return Err("tls.cert, tls.key: set both or neither".to_owned());
         }
         let has_ca = is_given(&self.client_ca);
-        if has_ca && !has_cert {
+        if has_ca && !has_cert && !has_secret {
             return Err("tls.client_ca: requires tls.cert".to_owned());
         }
-        if is_given(&self.client_crl) && !has_ca {
+        if is_given(&self.client_crl) && !has_ca && !has_secret {
             return Err("tls.client_crl: requires tls.client_ca".to_owned());
         }
         if !self.client_names.is_empty() && !has_ca {
             return Err("tls.client_names: requires tls.client_ca".to_owned());
         }
-        let peers = [&self.peer_cert, &self.peer_key, &self.peer_ca];
-        match self.peers != PeerTls::Off && !peers.into_iter().all(|path| is_given(path)) {
-            true => Err(
+        let peers = [&self.peer_cert, &self.peer_key, &self.peer_ca].map(|path| is_given(path));
+        // The secret file has a certificate and a CA, and a further CA lets it replace the operator's certificates gradually.
+        let is_complete = peers == [true; 3] || has_secret && peers[..2] == [false; 2];
+        if self.peers != PeerTls::Off && !is_complete {
+            return Err(
                 "tls.peers: requires tls.peer_cert, tls.peer_key and tls.peer_ca, because nodes use mutual TLS"
                     .to_owned(),
-            ),
-            false => Ok(()),
+            );
         }
+        Ok(())
     }
+}
 
+impl Config {
     /// Whether the client port uses TLS.
-    pub(crate) fn is_for_clients(&self) -> bool {
-        is_given(&self.cert)
+    pub(crate) fn has_client_tls(&self) -> bool {
+        is_given(&self.tls.cert) || self.security.secret().is_some()
     }
 
     /// Returns the URL scheme of the client port.
     pub(crate) fn scheme(&self) -> &'static str {
-        match self.is_for_clients() {
-            true => "https",
-            false => "http",
+        if self.has_client_tls() {
+            "https"
+        } else {
+            "http"
         }
     }
 
+    fn issued(&self, holder: fn(Vec<String>) -> Holder) -> Option<Issued> {
+        Some(Issued {
+            secret: self.security.secret()?,
+            holder: holder(self.hosts()),
+        })
+    }
+
     /// Returns the TLS files of the client port, if it uses TLS.
-    pub(crate) fn for_clients(&self) -> Option<ServerFiles> {
-        self.is_for_clients().then(|| ServerFiles {
-            identity: Identity {
-                cert: self.cert.clone(),
-                key: self.key.clone(),
-            },
-            client_ca: given(&self.client_ca),
-            revoked: given(&self.client_crl),
-            client_names: self.client_names.clone(),
-            oldest: match self.version_min {
+    pub(crate) fn client_tls(&self) -> Option<ServerFiles> {
+        let tls = &self.tls;
+        self.has_client_tls().then(|| ServerFiles {
+            identity: identity(&tls.cert, &tls.key),
+            issued: self.issued(Holder::Server),
+            is_for_peers: false,
+            client_ca: given(&tls.client_ca),
+            revoked: given(&tls.client_crl),
+            client_names: tls.client_names.clone(),
+            oldest: match tls.version_min {
                 TlsVersion::Tls12 => Version::Tls12,
                 TlsVersion::Tls13 => Version::Tls13,
             },
@@ -133,28 +147,35 @@ impl Tls {
     }
 
     /// Returns the TLS files for accepting and for dialing peer connections, unless peer TLS is off.
-    pub(crate) fn for_peers(&self) -> Option<(ServerFiles, ClientFiles)> {
-        let identity = Identity {
-            cert: self.peer_cert.clone(),
-            key: self.peer_key.clone(),
-        };
-        (self.peers != PeerTls::Off).then(|| {
+    pub(crate) fn peer_tls(&self) -> Option<(ServerFiles, ClientFiles)> {
+        let tls = &self.tls;
+        (tls.peers != PeerTls::Off).then(|| {
+            let client = ClientFiles {
+                ca: given(&tls.peer_ca),
+                revoked: given(&tls.peer_crl),
+                identity: identity(&tls.peer_cert, &tls.peer_key),
+                issued: self.issued(Holder::Peer),
+            };
             let server = ServerFiles {
-                identity: identity.clone(),
-                client_ca: given(&self.peer_ca),
-                revoked: given(&self.peer_crl),
-                client_names: self.peer_names.clone(),
+                identity: client.identity.clone(),
+                issued: client.issued.clone(),
+                is_for_peers: true,
+                client_ca: client.ca.clone(),
+                revoked: client.revoked.clone(),
+                client_names: tls.peer_names.clone(),
                 oldest: Version::Tls13,
                 protocols: Vec::new(),
-            };
-            let client = ClientFiles {
-                ca: given(&self.peer_ca),
-                revoked: given(&self.peer_crl),
-                identity: Some(identity),
             };
             (server, client)
         })
     }
+}
+
+fn identity(cert: &Path, key: &Path) -> Option<Identity> {
+    Some(Identity {
+        cert: given(cert)?,
+        key: key.to_owned(),
+    })
 }
 
 /// Whether a file can be read only once.
@@ -166,6 +187,6 @@ fn is_given(path: &Path) -> bool {
     !path.as_os_str().is_empty()
 }
 
-fn given(path: &Path) -> Option<PathBuf> {
+pub(super) fn given(path: &Path) -> Option<PathBuf> {
     is_given(path).then(|| path.to_owned())
 }

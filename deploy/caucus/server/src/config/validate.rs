@@ -25,7 +25,7 @@ impl Config {
     pub(crate) fn validate(self) -> Result<ValidatedConfig, String> {
         self.node.validate()?;
         self.listen.validate()?;
-        self.tls.validate()?;
+        self.tls.validate(self.security.secret().is_some())?;
         self.cluster.validate()?;
         self.raft.validate()?;
         self.storage.validate()?;
@@ -41,6 +41,7 @@ impl Config {
         self.dns.options()?;
         let checked = ValidatedConfig::new(self);
         membership(&checked)?;
+        checked.validate_security()?;
         Ok(checked)
     }
 }
@@ -184,7 +185,8 @@ fn membership(config: &ValidatedConfig) -> Result<(), String> {
     let Some(id) = config.node_id() else {
         if cluster.seeds.is_empty() {
             return Err(
-                "node.id: set the node ID, or set cluster.seeds to have the cluster assign it"
+                "node.id: start the node with the secret file of `caucus init`, or set its ID, or set cluster.seeds to \
+                 have the cluster assign it"
                     .to_owned(),
             );
         }
@@ -219,9 +221,6 @@ fn membership(config: &ValidatedConfig) -> Result<(), String> {
 
 impl NodeConfig {
     fn validate(&self) -> Result<(), String> {
-        if self.data_dir.as_os_str().is_empty() {
-            return Err("node.data_dir: must not be empty".to_owned());
-        }
         let distinct = self
             .roles
             .iter()
@@ -303,6 +302,9 @@ impl ClusterConfig {
         }
         for seed in &self.seeds {
             host_port("cluster.seeds", seed)?;
+        }
+        if !self.create_before.is_empty() {
+            crate::creation::deadline(&self.create_before)?;
         }
         within("cluster.initial_nodes", self.initial_nodes, 1, 1000)?;
         within("cluster.groups", self.groups, 0, GROUPS_MAX)?;

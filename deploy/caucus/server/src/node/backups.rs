@@ -102,7 +102,7 @@ impl Term {
 }
 
 /// Describes the failure of a backup. A remedy names the node's settings, not the options of a command.
-fn describe(error: &Error) -> String {
+fn explain(error: &Error) -> String {
     if let Error::PlaintextRefused(why) = error {
         return format!("{why}: set backup.key_file, or backup.unencrypted = true");
     }
@@ -403,7 +403,7 @@ impl BackupSchedule {
                 }
                 return Ok(None);
             }
-            made => made.map_err(|error| describe(&error))?,
+            made => made.map_err(|error| explain(&error))?,
         };
         term.is_postponed = false;
         self.record_success(&made);

@@ -34,7 +34,9 @@ pub(super) async fn serve(
     if let Some(sockets) = port {
         let options = config.dns.options().expect("the section is validated");
         let auth_cache = roles.auth_cache.clone();
-        let accessor = Accessor::new(roles.router.clone(), auth_cache.clone(), None);
+        let policy = config.access_policy();
+        let accessor =
+            Accessor::with_policy(roles.router.clone(), auth_cache.clone(), None, policy);
         let server = caucus_dns::serve(sockets, accessor.as_system(), auth_cache, options);
         shutdown.run_until_cancelled(server).await;
     }

@@ -22,10 +22,13 @@ pub(super) fn follower(config: &ValidatedConfig, roles: &Serving) -> Follower {
     let scratch = config.node.data_dir.clone();
     let connector = Arc::new(NetworkConnector { scratch });
     let sign_in = SignInMethods {
-        accepts_certificates: !config.tls.client_ca.as_os_str().is_empty(),
+        accepts_certificates: !config.tls.client_ca.as_os_str().is_empty()
+            || config.security.secret().is_some(),
         is_verifiable: caucus_frontend::access::is_verifiable,
     };
-    Follower::new(roles.router.clone(), roles.auth_cache.clone(), connector).with_sign_in(sign_in)
+    Follower::new(roles.router.clone(), roles.auth_cache.clone(), connector)
+        .with_sign_in(sign_in)
+        .with_required_credentials(config.requires_credentials())
 }
 
 /// Runs the driver and records events, until shutdown.

@@ -9,6 +9,7 @@ mod backups;
 mod disk_probe;
 mod dns;
 mod drain;
+mod exposure;
 mod facts;
 mod failures;
 mod follow;
@@ -25,7 +26,6 @@ mod traces;
 mod traffic;
 mod zookeeper;
 
-use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,21 +34,19 @@ use caucus_activity::Activity;
 use caucus_engine::Engine;
 use caucus_follow::{Follower, FollowerSlot};
 use caucus_frontend::Accessor;
-use caucus_frontend::access::AuthCache;
 use caucus_frontend::etcd::EtcdOptions;
 use caucus_frontend::http::{HttpOptions, ServingNode};
 use caucus_frontend::recipes::{responses, topics};
 use caucus_metrics::BackgroundTask;
 use caucus_node::{AutoRejoin, NodeHooks, NodeParts, NodeSettings, RunningNode, Serving};
 use caucus_peer::TcpNet;
-use caucus_placement::{Bootstrap, Voter};
+use caucus_placement::{Authentication, Bootstrap, Voter};
 use caucus_process::clock::unix_ms;
 use caucus_ring::{NodeId, Roles};
 use caucus_router::{Retention, RouterOptions};
-use caucus_tls::{Acceptor, ClientAcceptor};
+use caucus_tls::Acceptor;
 use tokio::net::TcpListener;
 use tokio::task::{JoinError, JoinHandle};
-use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::drain::Stop;
@@ -59,6 +57,7 @@ use self::backups::BackupSchedule;
 use self::facts::Facts;
 use self::probe_server::ProbeServer;
 use crate::config::{NodeRole, PeerTls, ValidatedConfig};
+use crate::creation;
 use crate::identity::{self, DataDir};
 use crate::listen::{self, listen};
 use crate::rejoin::Rejoiner;
@@ -79,6 +78,8 @@ pub(crate) enum NodeError {
     Listen(#[from] listen::Error),
     #[error("tls: {0}")]
     Tls(#[from] caucus_tls::Error),
+    #[error("security: {0}")]
+    Open(String),
     #[error("audit.file: {}: {error}", file.display())]
     Audit {
         file: std::path::PathBuf,
@@ -111,8 +112,11 @@ impl NodeError {
             NodeError::DataDir(error) => error.is_setup(),
             NodeError::Listen(error) => error.is_setup,
             NodeError::Tls(_)
+            | NodeError::Open(_)
             | NodeError::Audit { .. }
-            | NodeError::RunningNode(caucus_node::Error::Refused(_)) => true,
+            | NodeError::RunningNode(
+                caucus_node::Error::Refused(_) | caucus_node::Error::NoCluster(_),
+            ) => true,
             NodeError::Storage(error) => matches!(error, caucus_engine::Error::Format { .. }),
             NodeError::RunningNode(_)
             | NodeError::Failed(_)
@@ -142,8 +146,8 @@ pub(crate) async fn run(
     let peer_port = listen("listen.peer", config.listen.peer).await?;
     let audit = open_audit(&config)?;
     let schedule = BackupSchedule::new(&config.backup);
-    let peer_acceptor = peer_tls::acceptor(&config.tls)?;
-    let acceptor = client_acceptor(&config)?;
+    let peer_acceptor = peer_tls::acceptor(&config)?;
+    let acceptor = exposure::client_acceptor(&config)?;
     let probes = ProbeServer::new(&config, acceptor, peer_acceptor.clone(), commit)?;
     let dns_port = dns::open(&config, &probes.connections).await?;
     let zookeeper = zookeeper::Port::open(&config, &probes.acceptor, &probes.connections).await?;
@@ -151,15 +155,16 @@ pub(crate) async fn run(
     let has_started = shutdown.child_token();
     let client_port = tokio::spawn(probes.clone().hold(client_port, has_started.clone()));
     let engine = storage::open(&config, &data_dir)?;
+    exposure::check_authentication(&config, &mut data_dir, engine.as_ref())?;
     let rejoin = rejoiner.hook(&engine);
     let node = RunningNode::start(NodeParts {
-        settings: settings(&config, &data_dir),
+        settings: settings(&config, &data_dir)?,
         engine: engine.clone(),
         marks: storage::marks(&config),
         cluster_id: data_dir.cluster_id().map(Into::into),
         format_level: data_dir.level(),
         storage_id: data_dir.storage_id().into(),
-        net: peer_tls::net(&config.tls, peer_net(&config))?,
+        net: peer_tls::net(&config, peer_net(&config))?,
         hooks: hooks(&schedule, rejoin, &peer_acceptor, &probes, commit),
         listener: peer_tls::listener(&config.tls, peer_acceptor, peer_port),
         shutdown: shutdown.clone(),
@@ -172,6 +177,7 @@ pub(crate) async fn run(
         let id = NonZeroU32::new(number.0).expect("a registered node has a nonzero ID");
         let identity = (number, &cluster_id[..], data_dir.cluster_id().is_none());
         data_dir.remember(id, &cluster_id)?;
+        creation::record(&config);
         caucus_planted::node_started(number.0).map_err(NodeError::System)?;
         let roles = node.start_serving(number).await?;
         let recorder = ActivityRecorder::start(&config, identity, (&node, &roles));
@@ -266,19 +272,6 @@ type Ports = (
     Option<zookeeper::Port>,
 );
 
-fn client_acceptor(config: &ValidatedConfig) -> Result<ClientAcceptor, caucus_tls::Error> {
-    let address = config.listen.client;
-    Ok(match config.tls.for_clients() {
-        Some(files) => ClientAcceptor::tls(Acceptor::open(files)?),
-        None => {
-            if !address.ip().is_loopback() {
-                tracing::warn!(%address, "clients are served without TLS: any client that reaches this port can read and write all keys");
-            }
-            ClientAcceptor::default()
-        }
-    })
-}
-
 /// Returns the node's context for the client port.
 fn here(
     config: &ValidatedConfig,
@@ -309,24 +302,6 @@ async fn keep_level(data_dir: &mut DataDir, roles: &Serving, shutdown: &Cancella
     shutdown.run_until_cancelled(follow).await;
 }
 
-/// Logs a warning if the port is reachable from other machines and authentication is disabled, as soon as that is
-/// known.
-async fn warn_if_unauthenticated(address: SocketAddr, auth_cache: AuthCache) {
-    if address.ip().is_loopback() {
-        return;
-    }
-    while !auth_cache
-        .refresh(Instant::now() + FAILURE_CHECK_INTERVAL)
-        .await
-    {
-        sleep(FAILURE_CHECK_INTERVAL).await;
-    }
-    let known = auth_cache.now().clone();
-    if !known.is_some_and(|known| known.accounts().is_on()) {
-        tracing::warn!(%address, "authentication is disabled: any client that reaches this port has full access");
-    }
-}
-
 /// Serves the client port until shutdown: the API if the node is a router, and otherwise only probes and metrics.
 async fn serve_clients(
     config: &ValidatedConfig,
@@ -344,14 +319,17 @@ async fn serve_clients(
     }
     let log = audit.map(|file| file.start(router.clone()));
     let sampler = tokio::spawn(router.clone().sample_revisions());
-    let accessor = Accessor::new(router, roles.auth_cache.clone(), log.clone());
+    let policy = config.access_policy();
+    let accessor = Accessor::with_policy(router, roles.auth_cache.clone(), log.clone(), policy);
     probes.observe_usage(&accessor, activity);
     accessor.set_activity(activity.clone());
     _ = accessor.extension::<FollowerSlot>().0.set(follower.clone());
     let sweeper = tokio::spawn(topics::sweep_periodically(accessor.clone()));
     let expiry = tokio::spawn(responses::sweep_periodically(accessor.clone()));
-    let auth_warning = warn_if_unauthenticated(config.listen.client, roles.auth_cache.clone());
-    let auth_warning = tokio::spawn(auth_warning);
+    let auth_report = exposure::report_disabled_authentication(roles.clone());
+    let auth_report = config
+        .requires_credentials()
+        .then(|| tokio::spawn(auth_report));
     let number = here.node.node();
     let trees = zookeeper.map(|port| port.start(accessor.clone(), number, shutdown.clone()));
     let options = HttpOptions {
@@ -365,16 +343,13 @@ async fn serve_clients(
         etcd: EtcdOptions {
             txn_operations_max: config.etcd.txn_operations_max,
             watch_progress_interval: Duration::from_millis(config.etcd.watch_progress_interval_ms),
-            speak_tls: (
-                config.tls.is_for_clients(),
-                matches!(config.tls.peers, PeerTls::Use | PeerTls::Only),
-            ),
+            peers_use_tls: matches!(config.tls.peers, PeerTls::Use | PeerTls::Only),
         },
         ..HttpOptions::default()
     };
     let api = caucus_frontend::http::start(client_port, accessor, options, here, shutdown.clone());
     api.await.expect("the client listener does not panic");
-    auth_warning.abort();
+    auth_report.iter().for_each(JoinHandle::abort);
     sampler.abort();
     sweeper.abort();
     expiry.abort();
@@ -388,14 +363,18 @@ async fn serve_clients(
     }
 }
 
-fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> NodeSettings {
+fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> Result<NodeSettings, NodeError> {
     let members = config.cluster.initial_placement.iter();
     let voter = |member: &crate::config::PlacementMember| Voter {
         replica: u64::from(member.id),
         node: member.id,
         peer_addr: member.peer.clone(),
     };
-    NodeSettings {
+    let mut token_secret = [0; 32];
+    identity::fill_random(&mut token_secret)
+        .map_err(|error| NodeError::System(error.to_string()))?;
+    Ok(NodeSettings {
+        creation_refusal: creation::refusal(config, (unix_ms() / 1000) as i64),
         cluster_name: config.cluster.name.clone(),
         node: data_dir.node(),
         rejoin_after_data_loss: config.cluster.rejoin_after_data_loss,
@@ -415,6 +394,7 @@ fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> NodeSettings {
             replication: config.cluster.replication,
             initial_nodes: config.cluster.initial_nodes,
             created_at_ms: unix_ms(),
+            authentication: config.creates_root().then(|| Authentication(token_secret)),
         },
         raft: storage::raft_options(config),
         shard: caucus_shard::Options {
@@ -441,7 +421,7 @@ fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> NodeSettings {
         liveness: config.balance.liveness(),
         limits: config.balance.limits(config.raft.snapshot_bytes_per_second),
         leader_zone: config.balance.leader_zone.clone(),
-    }
+    })
 }
 
 fn hooks(

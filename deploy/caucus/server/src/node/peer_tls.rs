@@ -12,7 +12,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 
 use super::traffic::ByteCounting;
-use crate::config::{PeerTls, Tls};
+use crate::config::{Config, PeerTls, Tls};
 
 /// The timeout of a TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -25,24 +25,31 @@ const PAUSE: Duration = Duration::from_millis(50);
 const REST: Duration = Duration::from_millis(5);
 
 /// Returns the network for outbound peer connections.
-pub(super) fn net(tls: &Tls, plain: TcpNet) -> Result<Arc<dyn Net>, caucus_tls::Error> {
-    match (tls.peers, tls.for_peers()) {
-        (PeerTls::Use | PeerTls::Only, Some((_, files))) => {
-            Ok(Arc::new(ByteCounting::new(TlsNet {
-                plain,
-                connector: Arc::new(Connector::open(files, Vec::new())?),
-            })))
-        }
-        (_, _) => Ok(Arc::new(ByteCounting::new(plain))),
-    }
+pub(super) fn net(config: &Config, plain: TcpNet) -> Result<Arc<dyn Net>, caucus_tls::Error> {
+    let (PeerTls::Use | PeerTls::Only, Some((_, files))) = (config.tls.peers, config.peer_tls())
+    else {
+        return Ok(Arc::new(ByteCounting::new(plain)));
+    };
+    let falls_back = config.tls.peers == PeerTls::Use && files.issued.is_some();
+    let connector = Arc::new(Connector::open(files, Vec::new())?);
+    let enforcer = connector.clone();
+    tokio::spawn(async move { enforcer.enforce_revocations().await });
+    Ok(Arc::new(ByteCounting::new(TlsNet {
+        plain,
+        connector,
+        falls_back,
+    })))
 }
 
 /// Returns the TLS acceptor for peers, unless peer TLS is off.
-pub(super) fn acceptor(tls: &Tls) -> Result<Option<Arc<Acceptor>>, caucus_tls::Error> {
-    let files = tls.for_peers().map(|(files, _)| files);
-    files
-        .map(|files| Ok(Arc::new(Acceptor::open(files)?)))
-        .transpose()
+pub(super) fn acceptor(config: &Config) -> Result<Option<Arc<Acceptor>>, caucus_tls::Error> {
+    let Some((files, _)) = config.peer_tls() else {
+        return Ok(None);
+    };
+    let acceptor = Arc::new(Acceptor::open(files)?);
+    let enforcer = acceptor.clone();
+    tokio::spawn(async move { enforcer.enforce_revocations().await });
+    Ok(Some(acceptor))
 }
 
 /// Returns the listener of the peer port.
@@ -63,15 +70,21 @@ pub(super) fn listener(
 struct TlsNet {
     plain: TcpNet,
     connector: Arc<Connector>,
+    /// Whether a node that has not received the secret file yet is reached in plaintext. The peer port is open meanwhile.
+    falls_back: bool,
 }
 
 impl Net for TlsNet {
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
         let (plain, connector) = (self.plain.connect(addr.clone()), self.connector.clone());
+        let fallback = self.falls_back.then(|| self.plain.clone());
         Box::pin(async move {
-            let stream = timeout(HANDSHAKE_MAX, connector.connect(&addr, plain.await?)).await?;
-            let stream = stream.map_err(|error| worded(&error))?;
-            Ok(Box::new(stream) as Box<dyn Socket>)
+            let handshake = connector.connect_revocable(&addr, plain.await?);
+            match (timeout(HANDSHAKE_MAX, handshake).await?, fallback) {
+                (Ok(stream), _) => Ok(Box::new(stream) as Box<dyn Socket>),
+                (Err(_), Some(plain)) => plain.connect(addr).await,
+                (Err(error), None) => Err(worded(&error)),
+            }
         })
     }
 }
@@ -171,10 +184,10 @@ mod tests {
     use crate::cert;
 
     /// Connects from a node with one TLS configuration to a node with another. Returns the response byte or the error.
-    async fn dial(from: &Tls, to: &Tls) -> io::Result<u8> {
+    async fn dial(from: &Config, to: &Config) -> io::Result<u8> {
         let port = TcpListener::bind("127.0.0.1:0").await?;
         let address = port.local_addr()?.to_string();
-        let mut listener = listener(to, acceptor(to).expect("files"), port);
+        let mut listener = listener(&to.tls, acceptor(to).expect("files"), port);
         let serving = tokio::spawn(async move {
             let (mut socket, _) = listener.accept().await.expect("a connection");
             let mut reply_byte = [0; 4];
@@ -205,10 +218,14 @@ mod tests {
         received
     }
 
-    fn settings(dir: &Path, peers: PeerTls) -> Tls {
-        Tls {
+    fn settings(dir: &Path, peers: PeerTls) -> Config {
+        let tls = Tls {
             peers,
             ..cert::of_nodes(dir)
+        };
+        Config {
+            tls,
+            ..Config::default()
         }
     }
 
@@ -255,10 +272,44 @@ mod tests {
         let error = dial(&only(&old), &only(&old)).await.unwrap_err();
         assert!(error.to_string().contains("has expired"), "{error}");
         // The client trusts the server's CA, but the server does not trust the client's.
-        let guest = Tls {
-            peer_ca: ours.path().join("ca.crt"),
-            ..only(&theirs)
-        };
+        let mut guest = only(&theirs);
+        guest.tls.peer_ca = only(&ours).tls.peer_ca;
         assert!(dial(&guest, &only(&ours)).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_client_certificate_of_a_shared_ca_is_rejected() {
+        let dir = tempfile::tempdir().unwrap();
+        cert::make(dir.path(), &[], "client", Span::DAY).unwrap();
+        let signed = |name: &str| {
+            let mut config = settings(dir.path(), PeerTls::Only);
+            config.tls.peer_ca = dir.path().join("ca.crt");
+            config.tls.peer_cert = dir.path().join(format!("{name}.crt"));
+            config.tls.peer_key = dir.path().join(format!("{name}.key"));
+            config
+        };
+        assert_eq!(dial(&signed("node"), &signed("node")).await.unwrap(), 0x17);
+        assert!(dial(&signed("client"), &signed("node")).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn an_open_cluster_adopts_a_secret_in_two_rolling_restarts() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut closed = Config::default();
+        closed.security.secret_file = dir.path().join("secret");
+        let secret = caucus_tls::Secret::generate().unwrap();
+        std::fs::write(&closed.security.secret_file, secret.to_text()).unwrap();
+        let mut adopting = closed.clone();
+        (adopting.tls.peers, closed.tls.peers) = (PeerTls::Use, PeerTls::Only);
+        let open = Config::default();
+        for [from, to] in [
+            [&open, &adopting],
+            [&adopting, &closed],
+            [&closed, &adopting],
+            [&closed, &closed],
+        ] {
+            assert_eq!(dial(from, to).await.unwrap(), 0x17);
+        }
+        assert_ne!(dial(&open, &closed).await.ok(), Some(0x17));
     }
 }

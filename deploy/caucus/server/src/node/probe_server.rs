@@ -253,7 +253,7 @@ impl ProbeServer {
             "/metrics" if is_read => {
                 // The tasks that a scrape starts belong to the node.
                 let _entered = self.workers.handle.enter();
-                text((self.metrics_text)())
+                text((self.metrics_text)(None))
             }
             "/readyz" if is_read => match self.unready(false).await {
                 None => probe(true, &NodeReady { ready: true }),

@@ -37,10 +37,6 @@ impl Port {
                  writes is kept forever"
             );
         }
-        if !address.ip().is_loopback() && acceptor.acceptor().is_none() {
-            tracing::warn!(%address, "ZooKeeper clients are served without TLS: any client that reaches this port can read and \
-             write znodes");
-        }
         let settings = &config.zookeeper;
         let has_keytab = !settings.kerberos_keytab.as_os_str().is_empty();
         let kerberos = has_keytab.then_some(KerberosOptions {

@@ -5,7 +5,7 @@ use toml::Table;
 const PREFIX: &str = "CAUCUS_";
 
 /// Variables of the command line and of test builds, without the prefix.
-const OTHER_NAMES: [&str; 16] = [
+const OTHER_NAMES: [&str; 17] = [
     "CACERT",
     "CERT",
     "CONFIG",
@@ -21,6 +21,7 @@ const OTHER_NAMES: [&str; 16] = [
     "PAUSES",
     "PLAIN",
     "PLANTED",
+    "SECRET",
     "USER",
 ];
 /// `caucus lock` and `caucus elect` pass these to the command that they run.

@@ -87,7 +87,7 @@ impl Config {
                 "tls.peers is \"off\"; traffic between nodes is not encrypted",
             ),
             (
-                !self.tls.is_for_clients(),
+                !self.has_client_tls(),
                 "tls.version_min",
                 "tls.cert is empty; client traffic is not encrypted",
             ),

@@ -46,7 +46,7 @@ const PARTS: [(&str, &[&str]); 18] = [
 ];
 
 /// The description of each label. Label values are bounded, so clients cannot increase the cardinality.
-const LABELS: [(&str, &str); 30] = [
+const LABELS: [(&str, &str); 32] = [
     ("call", "the method of etcd's API, such as `Range`"),
     (
         "cause",
@@ -59,6 +59,10 @@ const LABELS: [(&str, &str); 30] = [
     ),
     ("commit", "the commit that the binary was built from"),
     ("direction", "`sent`, `received`"),
+    (
+        "fingerprint",
+        "the CAs of the secret file, as `caucus secret status` shows them",
+    ),
     ("group", "the ID of a group; 0 is the placement group"),
     ("grpc_code", "the same as `code`, in Go's spelling"),
     ("grpc_method", "the same as `call`"),
@@ -94,6 +98,7 @@ const LABELS: [(&str, &str); 30] = [
     ),
     ("reason", "the cause of a termination or a retry"),
     ("result", "the outcome: `done`, `failed`, …"),
+    ("rotating", "`true`, `false`"),
     (
         "route",
         "the route template of the HTTP API, such as `/v1/kv/{key}`; never a key",
