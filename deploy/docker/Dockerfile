@@ -13,9 +13,10 @@ RUN --mount=type=cache,target=/cache --mount=type=cache,target=/usr/local/cargo/
     && toolchains=$(/src/deploy/local/toolchains) && PATH=$toolchains:$PATH /src/deploy/local/package $options /out
 
 FROM debian:bookworm-slim
-# The S3 client for backups needs root certificates.
+# The S3 client for backups needs root certificates. A new volume takes the owner and the mode of its mount point.
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/* \
-    && useradd --system --uid 7400 --create-home --home-dir /var/lib/caucus caucus
+    && useradd --system --uid 7400 --create-home --home-dir /var/lib/caucus caucus \
+    && install --directory --owner=caucus --group=caucus --mode=0700 /var/lib/caucus /var/lib/caucus-secret
 COPY --from=build /out/caucus /usr/local/bin/caucus
 COPY --from=build /out/caucus.toml /etc/caucus/reference.toml
 USER caucus

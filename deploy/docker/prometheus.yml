@@ -1,4 +1,4 @@
-# Scrapes the three nodes of `compose.yml`.
+# Scrapes the probe ports of the three nodes of `compose.yml`.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -11,6 +11,6 @@ scrape_configs:
   - job_name: caucus
     static_configs:
       - targets:
-          - caucus-1:7400
-          - caucus-2:7400
-          - caucus-3:7400
+          - caucus-1:7402
+          - caucus-2:7402
+          - caucus-3:7402

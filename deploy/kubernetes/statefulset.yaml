@@ -76,7 +76,9 @@ spec:
             - name: CAUCUS_NODE_DATA_DIR
               value: /var/lib/caucus/data
             - name: CAUCUS_ENDPOINTS
-              value: http://caucus-1.caucus-nodes.$(POD_NAMESPACE).svc:7400,http://caucus-2.caucus-nodes.$(POD_NAMESPACE).svc:7400,http://caucus-3.caucus-nodes.$(POD_NAMESPACE).svc:7400
+              value: https://caucus-1.caucus-nodes.$(POD_NAMESPACE).svc:7400,https://caucus-2.caucus-nodes.$(POD_NAMESPACE).svc:7400,https://caucus-3.caucus-nodes.$(POD_NAMESPACE).svc:7400
+            - name: CAUCUS_SECRET
+              value: /run/caucus/cluster-secret/cluster.secret
           resources:
             requests:
               cpu: 500m
@@ -84,6 +86,9 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/caucus
+            - name: cluster-secret
+              mountPath: /run/caucus/cluster-secret
+              readOnly: true
       containers:
         - name: caucus
           image: "caucus:0.6.0"
@@ -123,8 +128,19 @@ spec:
             # A pod that has lost its volume joins under a new ID and replaces its former node.
             - name: CAUCUS_CLUSTER_REJOIN_AFTER_DATA_LOSS
               value: "true"
+            # The time until which pods with empty volumes may create the cluster. Without the ConfigMap, the secret file decides.
+            - name: CAUCUS_CLUSTER_CREATE_BEFORE
+              valueFrom:
+                configMapKeyRef:
+                  name: caucus-creation
+                  key: createBefore
+                  optional: true
             - name: CAUCUS_NODE_DATA_DIR
               value: /var/lib/caucus/data
+            - name: CAUCUS_SECURITY_SECRET_FILE
+              value: /run/caucus/cluster-secret/cluster.secret
+            - name: CAUCUS_SECURITY_HOST_NAMES
+              value: '["caucus","caucus.$(POD_NAMESPACE)","caucus.$(POD_NAMESPACE).svc","caucus.$(POD_NAMESPACE).svc.cluster.local","caucus-nodes","caucus-nodes.$(POD_NAMESPACE)","caucus-nodes.$(POD_NAMESPACE).svc","caucus-nodes.$(POD_NAMESPACE).svc.cluster.local"]'
             # These addresses accept IPv6 and IPv4, and also work on a kernel without IPv6.
             - name: CAUCUS_LISTEN_CLIENT
               value: "[::]:7400"
@@ -155,7 +171,9 @@ spec:
               value: "0"
             # The command line in this container, for the preStop hook and `kubectl exec`.
             - name: CAUCUS_ENDPOINTS
-              value: http://$(POD_NAME).caucus-nodes.$(POD_NAMESPACE).svc:7400
+              value: https://$(POD_NAME).caucus-nodes.$(POD_NAMESPACE).svc:7400
+            - name: CAUCUS_SECRET
+              value: /run/caucus/cluster-secret/cluster.secret
           ports:
             - name: client
               containerPort: 7400
@@ -193,8 +211,13 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/caucus
-      # A kustomization can append to this list.
-      volumes: []
+            - name: cluster-secret
+              mountPath: /run/caucus/cluster-secret
+              readOnly: true
+      volumes:
+        - name: cluster-secret
+          secret:
+            secretName: "caucus-secret"
   volumeClaimTemplates:
     # The API server adds the type, and Argo CD would report its absence as a difference.
     - apiVersion: v1

@@ -18,6 +18,12 @@ resources:
 history:
   keepSeconds: 14400
   keepRevisions: 0
+security:
+  existingSecret: ""
+  hostNames: []
+  anonymousNetworks: []
+  plaintextClients: false
+  open: []
 tls:
   client:
     enabled: false

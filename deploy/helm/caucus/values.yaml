@@ -47,6 +47,21 @@ history:
   keepSeconds: 14400
   keepRevisions: 0
 
+# The nodes issue their certificates from the file cluster.secret, which a Job generates into the Secret NAME-secret. The Secret
+# outlives the release. With the defaults, both ports require TLS, and every client needs credentials.
+security:
+  # A Secret whose key `cluster.secret` holds a file of `caucus secret create`, instead of the generated one.
+  existingSecret: ""
+  # Further DNS names and IP addresses by which clients reach the cluster, such as those of a load balancer.
+  hostNames: []
+  # The networks, such as [10.0.0.0/8], whose clients need neither TLS nor credentials. They cannot administer the cluster.
+  anonymousNetworks: []
+  # Accept passwords without TLS, for a service mesh.
+  plaintextClients: false
+  # The ports that serve every caller: "clients", "peers" or both.
+  open: []
+
+# Your own certificates, which take precedence over those of the cluster secret.
 # Each TLS section requires either `existingSecret`, with the keys tls.crt, tls.key and ca.crt, or `issuerRef`, a cert-manager
 # issuer that provides ca.crt, such as {name: my-ca, kind: ClusterIssuer}.
 tls:
@@ -59,13 +74,14 @@ tls:
     # Require client certificates signed by ca.crt (mutual TLS).
     requireCertificate: false
   peer:
-    # "off" or "only". A running cluster passes through "accept" and "use", with one upgrade for each step.
+    # "off" uses the cluster secret, and "only" your own certificates. A cluster whose peer port is open passes through "accept"
+    # and "use", with one upgrade for each step.
     mode: "off"
     existingSecret: ""
     issuerRef: {}
 
 auth:
-  # Create the user `root` and enable authentication.
+  # Give `root` a password, and enable authentication in an open cluster. Without a password, `root` needs the cluster secret.
   enabled: false
   # A Secret whose key `password` holds the password of `root`.
   existingSecret: ""
@@ -80,7 +96,8 @@ backup:
     existingSecret: ""
   # A ReadWriteMany volume claim.
   existingClaim: ""
-  # A Secret whose key `key` holds the encryption key, at least 32 characters. Empty: no encryption.
+  # A Secret whose key `key` holds the encryption key, at least 32 characters. Without it, a new S3 destination requires
+  # extraConfig.backup.unencrypted.
   encryptionSecret: ""
   everyMinutes: 15
   fullEveryHours: 24

@@ -29,6 +29,11 @@ INVALID = {
     "tls.client.enabled=true": "tls.client requires exactly one of",
     "tls.peer.mode=only,tls.peer.existingSecret=a,tls.peer.issuerRef.name=b": "tls.peer requires exactly one of",
     "tls.client.requireCertificate=true": "requires tls.client.enabled",
+    "tls.peer.mode=use,tls.peer.existingSecret=a": "security.open must list `peers`",
+    "security.open={all}": "open",
+    "security.hostNames={https://a}": "hostNames",
+    "extraConfig.security.plaintext_clients=true": "the chart sets this field",
+    "extraConfig.tls.client_names={app}": "must be a list with `root`",
     "auth.enabled=true": "requires auth.existingSecret",
     "backup.enabled=true": "exactly one of backup.s3.url",
     "backup.s3.url=bucket": "url",
@@ -62,6 +67,9 @@ AMBIGUOUS = ("image: {tag: 1.10}", "image: {tag: 1.0}", "image: {tag: 24.10}", "
 RENDERED = {
     "custom": (
         'image: "images.example/caucus:1.10"',
+        'name: cluster-secret secret: secretName: "0"',
+        '"caucus.example.test","fd00::1"]',
+        "name: CAUCUS_SECURITY_OPEN value: peers",
         'name: CAUCUS_LISTEN_DNS value: "[::]:7403"',
         "clusterIP: None publishNotReadyAddresses: true ipFamilyPolicy: RequireDualStack ipFamilies: - IPv6 - IPv4",
     ),

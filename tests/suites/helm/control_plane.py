@@ -1,4 +1,4 @@
-"""A Kubernetes control plane on loopback: a real API server, stored in Caucus, and the real workload controllers."""
+"""A Kubernetes control plane in the test's network: a real API server, stored in Caucus, and the real controllers."""
 
 import json
 import pathlib
@@ -11,6 +11,7 @@ from typing import Any
 
 from lib.pyharness.cluster import Cluster
 from lib.pyharness.system import HOST, REQUEST_ERRORS, System, free_ports
+from suites.helm.network import GATEWAYS
 
 CONTROLLERS = "statefulset,job,garbagecollector,disruption,pvc-protection"
 CUSTOM_RESOURCES = (("cert-manager.io", "Certificate"), ("monitoring.coreos.com", "ServiceMonitor"),
@@ -31,7 +32,7 @@ class ControlPlane(System):
 
     def start(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
-        for command in ([str(self.store.binary), "cert", "--dir", "certs"],
+        for command in ([str(self.store.binary), "cert", "--dir", "certs", "--host", ",".join([HOST, *GATEWAYS.values()])],
                         ["openssl", "genrsa", "-out", "accounts.key", "2048"]):
             subprocess.run(command, cwd=self.directory, capture_output=True, check=True)
         self.context = ssl.create_default_context(cafile=self.directory / "certs/ca.crt")
@@ -43,7 +44,7 @@ class ControlPlane(System):
             "users": [{"name": "test", "user": {"token": self.token}}],
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}]}))
         log = self.spawn("kube-apiserver", [
-            str(self.binaries / "kube-apiserver"), f"--bind-address={HOST}", f"--advertise-address={HOST}",
+            str(self.binaries / "kube-apiserver"), "--bind-address=::", f"--advertise-address={HOST}",
             f"--secure-port={self.url.rsplit(':', 1)[1]}", f"--etcd-servers=http://{self.store.endpoints[0]}",
             "--tls-cert-file=certs/node.crt", "--tls-private-key-file=certs/node.key", "--token-auth-file=tokens.csv",
             "--authorization-mode=RBAC", "--service-account-key-file=accounts.key",

@@ -19,15 +19,16 @@ from typing import Any, Self
 from lib.pyharness.exits import UnexpectedExit, keep_log
 from lib.pyharness.system import REQUEST_ERRORS, Failed, fetch
 from suites.helm.control_plane import ControlPlane
-from suites.helm.network import Sandbox
+from suites.helm.network import GATEWAYS, Sandbox
 
 # The image of the previous release. Its version cannot serve as the tag, because the chart keeps it until the next release.
 PREVIOUS_TAG = "previous"
 POLL_S = 0.3
 RESTART_PAUSE_S = 2
 HOSTS_BYTES = 1 << 14
-# A scale-down removes nodes before their pods stop.
-REMOVED = re.compile(rb"^error: .*was removed from the cluster", re.MULTILINE)
+SERVICE_ACCOUNT = "/run/secrets/kubernetes.io/serviceaccount"
+# A scale-down removes nodes before their pods stop, and pods that have lost all volumes refuse to create a cluster.
+REFUSED = re.compile(rb"^error: .*(was removed from the cluster|the permission to create a cluster has expired)", re.MULTILINE)
 
 
 def expand(text: str, variables: dict[str, str]) -> str:
@@ -46,7 +47,7 @@ class NodeProcess:
 
     def has_failed(self) -> bool:
         status = self.process.poll()
-        return status not in self.expected and not (status == 2 and REMOVED.search(self.log.read_bytes(), self.log_offset))
+        return status not in self.expected and not (status == 2 and REFUSED.search(self.log.read_bytes(), self.log_offset))
 
 
 class Pod:
@@ -87,13 +88,30 @@ class Pod:
             (path / name).write_bytes(value)
         return path
 
+    def service_account(self) -> pathlib.Path:
+        """Returns the directory with a token of the pod's ServiceAccount, which has only the permissions of its roles."""
+        api, namespace = self.kubelet.api, self.kubelet.namespace
+        account = f"/api/v1/namespaces/{namespace}/serviceaccounts/{self.spec['serviceAccountName']}"
+        files = {"token": api.request(f"{account}/token", "POST", {"spec": {}})["status"]["token"], "namespace": namespace,
+                 "ca.crt": (api.directory / "certs/ca.crt").read_text()}
+        path = self.kubelet.directory / f"{self.metadata['uid']}-account"
+        path.mkdir(exist_ok=True)
+        for name, value in files.items():
+            (path / name).write_text(value)
+        return path
+
     def environment(self, container: Any) -> dict[str, str]:
         image = "previous" if container["image"].endswith(f":{PREVIOUS_TAG}") else "current"
-        variables = {"PATH": str(self.kubelet.directory / image)}
+        variables = {"PATH": str(self.kubelet.directory / image), "KUBERNETES_SERVICE_HOST": GATEWAYS[self.kubelet.families[0]],
+                     "KUBERNETES_SERVICE_PORT": self.kubelet.api.url.rsplit(":", 1)[1]}
         for variable in container["env"]:
             source = variable.get("valueFrom", {})
             if "resourceFieldRef" in source:
                 value = str(int(container["resources"]["requests"]["memory"].removesuffix("Mi")) << 20)
+            elif key := source.get("configMapKeyRef"):
+                if key.get("optional") and not self.kubelet.exists("configmaps", key["name"]):
+                    continue
+                value = self.kubelet.get("configmaps", key["name"])["data"][key["key"]]
             elif label := re.fullmatch(r"metadata\.labels\['(.*)'\]", source.get("fieldRef", {}).get("fieldPath", "")):
                 zone = {"topology.kubernetes.io/zone": f"zone-{int(self.name.rsplit('-', 1)[1]) % 3}"}
                 value = (zone | self.metadata["labels"]).get(label[1], "")
@@ -112,9 +130,12 @@ class Pod:
         steps = [["mount", "-n", "--bind", str(self.kubelet.directory / name), f"/etc/{name}"]
                  for name in ("hosts", "nsswitch.conf")]
         steps += [["mount", "-n", "-t", "tmpfs", "tmpfs", path] for path in ("/run", "/var/lib")]
-        for mount in container.get("volumeMounts", []):
-            steps += [["mkdir", "-p", mount["mountPath"]],
-                      ["mount", "-n", "--bind", str(self.volumes[mount["name"]]), mount["mountPath"]]]
+        mounts = [(self.volumes[mount["name"]], mount["mountPath"], mount.get("readOnly"))
+                  for mount in container.get("volumeMounts", [])]
+        if self.spec["automountServiceAccountToken"]:
+            mounts.append((self.service_account(), SERVICE_ACCOUNT, True))
+        for source, path, is_read_only in mounts:
+            steps += [["mkdir", "-p", path], ["mount", "-n", "--bind", "-o", "ro" if is_read_only else "rw", str(source), path]]
         script = " && ".join([*map(shlex.join, steps), 'exec env -i "$@"'])
         assignments = [f"{name}={value}" for name, value in variables.items()]
         with self.log.open("ab") as log, self.kubelet.lock:

@@ -10,6 +10,7 @@ from lib.pyharness.system import Failed
 BRIDGE = "pods"
 # The address prefix and the prefix length of each family. The bridge is host 1.
 FAMILIES = {"IPv4": ("10.1.0.", "/24"), "IPv6": ("fd00::", "/64 nodad")}
+GATEWAYS = {family: f"{prefix}1" for family, (prefix, _) in FAMILIES.items()}
 MARKER = "HELM_TEST_IS_ISOLATED"
 HOSTS = itertools.count(2)
 

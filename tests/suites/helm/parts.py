@@ -4,6 +4,8 @@ import argparse
 import json
 import pathlib
 import re
+import shutil
+import signal
 import subprocess
 import time
 import tomllib
@@ -20,6 +22,11 @@ VALUES = programs.ROOT / "tests/suites/helm/values"
 # The syntax of TOML, YAML, the shell, Kubernetes and Helm.
 AWKWARD_TEXT = "\"a' $(POD_NAME) $$ `b` \\n: #{{ c }} é"
 OUTAGE_S = 20
+OPEN = "security.open={clients,peers}"
+OPEN_KUSTOMIZATION = json.dumps({"resources": ["base"], "patches": [{"target": {"kind": "StatefulSet"}, "patch": json.dumps([{
+    "op": "add", "path": "/spec/template/spec/containers/0/env/-",
+    "value": {"name": "CAUCUS_SECURITY_OPEN", "value": "clients,peers"}}])}]})
+QUICK = ("--set", "rollout.minReadySeconds=1")
 # The previous release, 0.6.0.
 PREVIOUS_COMMIT = "6aa7c0e0"
 
@@ -35,6 +42,12 @@ def unpack_previous(release: Release) -> pathlib.Path:
         file = directory / "deploy" / name
         file.write_text(re.sub(f"{field}: .*", f"{field}: {PREVIOUS_TAG}", file.read_text()))
     return directory
+
+
+def new_secret(release: Release) -> str:
+    file = release.kubelet.directory / "cluster.secret"
+    subprocess.run([release.kubelet.caucus, "secret", "create", "--file", file], capture_output=True, check=True)
+    return file.read_text()
 
 
 def install_secure(release: Release, chart: pathlib.Path = CHART, values: pathlib.Path = VALUES) -> None:
@@ -55,6 +68,84 @@ def install_secure(release: Release, chart: pathlib.Path = CHART, values: pathli
     require(all(config[section] | fields == config[section] for section, fields in extra.items()), "extraConfig was altered")
     require(release.caucus("auth", "status")["enabled"], "authentication is disabled")
     require(len({node["zone"] for node in release.caucus("node", "list")}) == 3, "the nodes do not report their zones")
+
+
+def defaults(release: Release) -> None:
+    """The default values give a secure cluster, whose secret is generated once, and which empty volumes do not replace."""
+    kubelet, install = release.kubelet, ("install", "caucus", CHART)
+    release.run("helm", *install)
+    release.settle("installation", 3)
+    release.require_closed()
+    require(not kubelet.exists("serviceaccounts", "caucus-hook"), "the identity of the Jobs remains")
+    secret = release.secret()
+    release.issue_credentials()
+    release.writer.start()
+    release.upgrade("--set", "replicaCount=4")
+    release.settle("scale-up", 4)
+    release.run("kubectl", "delete", "secret", "caucus-secret")
+    release.refuse("the Secret caucus-secret is missing", job="prepare")
+    kubelet.create_secret("caucus-secret", {"cluster.secret": secret.decode()})
+    release.upgrade("--set", "replicaCount=3")
+    release.settle("scale-down", 3)
+    release.verify()
+    volumes = [pod.volumes["data"] for pod in release.servers()]
+    release.uninstall()
+    release.run("helm", *install)
+    release.settle("installation on the old volumes", 3)
+    release.verify()
+    require(release.secret() == secret, "the secret has changed")
+
+    kubelet.down |= {pod.name for pod in release.servers()}
+    for pod in release.servers():
+        pod.send_signal(signal.SIGKILL)
+    release.wait("the nodes to exit", lambda: not any(pod.is_ready for pod in release.servers()))
+    for volume in volumes:
+        shutil.rmtree(volume / "data")
+    kubelet.down.clear()
+    release.wait("a refusal to create a cluster",
+                 lambda: any("create a cluster has expired" in pod.log.read_text() for pod in release.servers()))
+    require(not any(pod.is_ready for pod in release.servers()), "empty volumes have replaced the cluster")
+    release.uninstall()
+    release.run("kubectl", "delete", "pvc", "--selector", "app.kubernetes.io/name=caucus")
+    release.run("helm", *install, error="prepare")
+    release.run("helm", "uninstall", "caucus")
+    release.run("kubectl", "delete", "configmap", "caucus-creation")
+    release.run("helm", *install)
+    release.settle("a new cluster, with permission", 3)
+
+
+def securing(release: Release) -> None:
+    """An open release of the previous chart must choose, can roll back, and becomes secure without a failed write."""
+    release.run("helm", "install", "caucus", unpack_previous(release) / "deploy/helm/caucus", *QUICK)
+    release.settle("the previous chart", 3)
+    release.writer.start()
+    release.refuse(OPEN)
+    release.upgrade("--set", OPEN)
+    release.settle("upgrade of the open release", 3)
+    release.refuse("security.open={clients}", "--set-json", "security.open=[]")
+    release.run("helm", "rollback", "caucus", "1")
+    release.settle("rollback to the previous chart", 3)
+    release.upgrade("--set", OPEN)
+    release.settle("second upgrade", 3)
+    release.issue_credentials()
+    release.command("auth", "enable")
+    release.upgrade("--set-json", "security.open=[]")
+    release.settle("closing of both ports", 3)
+    release.require_closed()
+
+
+def plain(release: Release) -> None:
+    """The plain manifests start securely from the file of `caucus init`, and accept a pod that the file does not list."""
+    file = release.kubelet.directory / "cluster.secret"
+    hosts = [f"caucus-{ordinal}.caucus-nodes" for ordinal in (1, 2, 3)]
+    subprocess.run([release.kubelet.caucus, "init", *hosts, "--no-context", "--create-within", "1h", "--file", file],
+                   capture_output=True, check=True)
+    release.run("kubectl", "create", "secret", "generic", "caucus-secret", "--from-file", file)
+    release.run("kubectl", "apply", "-k", programs.ROOT / "deploy/kubernetes")
+    release.settle("the plain manifests", 3)
+    release.run("kubectl", "scale", "statefulset", "caucus", "--replicas=4")
+    release.settle("scale-up", 4)
+    release.require_closed()
 
 
 def scaling(release: Release) -> None:
@@ -90,6 +181,7 @@ def interruption(release: Release) -> None:
     install = ("install", "caucus", CHART, "--set", "replicaCount=6")
     release.run("helm", *install)
     release.settle("installation of 6 pods", 6)
+    release.issue_credentials()
     release.writer.start()
     interrupt_scale_down(5)
     release.upgrade("--set", "replicaCount=5")
@@ -108,7 +200,7 @@ def rollout(release: Release) -> None:
     install_secure(release)
     release.refuse("unknown field `log.fromat`", "--set", "extraConfig.log.fromat=json")
     release.kubelet.create_secret("wrong", {"password": "wrong"})
-    release.refuse("current password", "--set", "auth.existingSecret=wrong")
+    release.upgrade("--set", "auth.existingSecret=wrong", error="enable-auth")
     release.upgrade("--set", "tls.peer.mode=off", error="one step per upgrade")
     release.upgrade("--set", "replication=5,replicaCount=5", error="replication is fixed")
     release.crash(1)
@@ -138,10 +230,13 @@ def adoption(release: Release) -> None:
     release.run("kubectl", "apply", "-k", unpack_previous(release) / "deploy/kubernetes")
     release.settle("the previous plain manifests", 3)
     release.writer.start()
-    release.run("kubectl", "apply", "-k", programs.ROOT / "deploy/kubernetes")
+    kubelet.create_secret("caucus-secret", {"cluster.secret": new_secret(release)})
+    (kubelet.directory / "kustomization.yaml").write_text(OPEN_KUSTOMIZATION)
+    shutil.copytree(programs.ROOT / "deploy/kubernetes", kubelet.directory / "base")
+    release.run("kubectl", "apply", "-k", kubelet.directory)
     release.settle("the plain manifests", 3)
     client_side = ["--server-side=false"] if "--server-side" in release.run("helm", "install", "--help") else []
-    release.run("helm", "install", "caucus", CHART, "--take-ownership", *client_side, "--set", "rollout.minReadySeconds=1")
+    release.run("helm", "install", "caucus", CHART, "--take-ownership", *client_side, *QUICK, "--set", OPEN)
     release.settle("adoption by Helm", 3)
     pods = f"*.caucus-nodes.{kubelet.namespace}.svc"
     kubelet.issue("client", [pods, f"caucus.{kubelet.namespace}.svc"])
@@ -155,6 +250,8 @@ def adoption(release: Release) -> None:
     kubelet.create_secret("root", {"password": release.password})
     release.upgrade("--wait", "--set", "tls.peer.mode=only,auth.enabled=true,auth.existingSecret=root")
     release.settle("peer TLS `only`, and authentication", 3)
+    release.upgrade("--set-json", "security.open=[]")
+    release.settle("closing of both ports", 3)
     require(release.caucus("auth", "status")["enabled"], "authentication is disabled")
 
 
@@ -169,7 +266,7 @@ def upgrade(release: Release) -> None:
     previous = unpack_previous(release)
     chart, values = previous / "deploy/helm/caucus", previous / "tests/suites/helm/values"
     (values / "defaults.yaml").write_text((chart / "values.yaml").read_text())
-    validate(release, sorted(values.glob("*.yaml")))
+    validate(release, sorted(values.glob("*.yaml")), "--set", OPEN)
     install_secure(release, chart, values)
     stored = ("upgrade", "caucus", CHART, "--wait", "--reuse-values")
     release.run("helm", *stored)
@@ -177,17 +274,14 @@ def upgrade(release: Release) -> None:
     release.run("helm", "rollback", "caucus", "1")
     settle("rollback to the previous chart", is_previous=True)
     files = ("--values", values / "defaults.yaml", "--values", values / "secure.yaml")
-    release.run("helm", "upgrade", "caucus", CHART, "--wait", *files, "--set", f"image.tag={PREVIOUS_TAG}")
-    settle("upgrade with the previous files and image", is_previous=True)
     release.run("helm", "upgrade", "caucus", CHART, "--wait", *files)
     settle("upgrade with the previous files")
-    release.upgrade("--wait", "--set", f"image.tag={PREVIOUS_TAG}")
-    settle("a pinned previous image", is_previous=True)
+    release.refuse("unrecognized subcommand", "--set", f"image.tag={PREVIOUS_TAG}", job="prepare")
     release.verify()
     # The pre-upgrade hook recommends these steps for a cluster that has no rolling upgrade.
     release.run("kubectl", "scale", "statefulset", "caucus", "--replicas=0")
     release.wait("the pods to stop", lambda: not release.servers())
-    release.run("helm", *stored, "--set", "image.tag=")
+    release.run("helm", *stored)
     settle("upgrade of all pods together")
     release.verify()
 
@@ -195,25 +289,29 @@ def upgrade(release: Release) -> None:
 def argo(release: Release) -> None:
     """Without `lookup`, the pre-upgrade hook enforces the rules about the installed release."""
     release.kubelet.issue("peer", [f"*.caucus-nodes.{release.kubelet.namespace}.svc"])
-    common = ("--set", "rollout.minReadySeconds=1,tls.peer.existingSecret=peer")
+    common = (*QUICK, "--set", "tls.peer.existingSecret=peer,security.open={peers}")
     release.sync(*common, "--set", "replicaCount=4")
     release.settle("first sync", 4)
+    secret = release.secret()
+    release.issue_credentials()
     release.writer.start()
     release.sync(*common, "--set", "tls.peer.mode=only", refusal="one step per upgrade")
     release.sync(*common, "--set", "replication=5,replicaCount=5", refusal="replication is fixed at 3")
-    release.sync(*common, "--set", "tls.client.enabled=true,tls.client.existingSecret=peer", refusal="requires a connection")
+    release.kubelet.create_secret("other", {"cluster.secret": new_secret(release)})
+    release.sync(*common, "--set", "security.existingSecret=other", refusal="requires a connection")
     require(len(release.caucus("node", "list")) == 4, "a refused sync removed a node")
     release.sync(*common, "--set", "tls.peer.mode=accept")
     release.settle("scale-down, and peer TLS `accept`", 3)
     release.sync(*common, "--set", "tls.peer.mode=only", refusal='tls.peer.mode is "accept"')
+    require(release.secret() == secret, "a sync has changed the secret")
     release.verify()
 
 
-def validate(release: Release, files: list[pathlib.Path]) -> None:
+def validate(release: Release, files: list[pathlib.Path], *options: str) -> None:
     """The API server validates every set of values strictly, including the hooks."""
     for values in files:
         file = release.kubelet.directory / values.name
-        file.write_text(release.run("helm", "template", values.stem, CHART, "--values", values))
+        file.write_text(release.run("helm", "template", values.stem, CHART, "--values", values, *options))
         created = release.run("kubectl", "create", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "-f", file)
         note(f"{values.name}: the API server accepts all {len(created.splitlines())} objects")
 
@@ -222,7 +320,8 @@ def manifests(release: Release) -> None:
     validate(release, sorted(VALUES.glob("*.yaml")))
 
 
-PARTS = {part.__name__: part for part in (manifests, scaling, interruption, rollout, adoption, upgrade, argo)}
+PARTS = {part.__name__: part for part in (manifests, defaults, securing, plain, scaling, interruption, rollout, adoption,
+                                          upgrade, argo)}
 # The address families of each part's pods, if they are not IPv4 alone.
 FAMILIES = {"scaling": ["IPv6"], "rollout": ["IPv6", "IPv4"], "argo": ["IPv6"]}
 

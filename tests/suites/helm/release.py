@@ -4,6 +4,7 @@ import base64
 import http.client
 import json
 import os
+import pathlib
 import shutil
 import signal
 import ssl
@@ -19,6 +20,7 @@ from lib.pyharness.system import REQUEST_ERRORS, Failed
 from suites.helm.kubelet import Kubelet, Pod
 
 CHART = programs.ROOT / "deploy/helm/caucus"
+SECRET_FILE = "/run/caucus/cluster-secret/cluster.secret"
 TIMEOUT_S = 240
 WRITE_PAUSE_S = 0.05
 # An election takes about a second.
@@ -38,6 +40,8 @@ class Release:
         self.programs = {"helm": helm, "kubectl": kubectl}
         # The password of root, if authentication is enabled.
         self.password: str | None = None
+        # The directory with the files of `caucus credentials`, if the writer uses a certificate from the cluster secret.
+        self.credentials: pathlib.Path | None = None
         self.acknowledged: list[str] = []
         self.failed_writes: list[str] = []
         self.slowest_write_s = 0.0
@@ -59,32 +63,65 @@ class Release:
         """Changes values of the last successful revision."""
         self.run("helm", "upgrade", "caucus", CHART, "--reuse-values", *options, error=error)
 
-    def refuse(self, reason: str, *options: str) -> None:
-        """The pre-upgrade hook must fail for this reason, and leave the StatefulSet unchanged."""
+    def refuse(self, reason: str, *options: str, job: str = "pre-upgrade") -> None:
+        """A Job must fail for this reason, and leave the StatefulSet unchanged."""
         log = self.kubelet.directory
-        before, earlier = self.statefulset()["spec"], set(log.glob("*pre-upgrade*.log"))
-        self.upgrade(*options, error="pre-upgrade")
-        text = "".join(file.read_text() for file in set(log.glob("*pre-upgrade*.log")) - earlier)
+        before, earlier = self.statefulset()["spec"], set(log.glob(f"*{job}*.log"))
+        self.upgrade(*options, error=job)
+        text = "".join(file.read_text() for file in set(log.glob(f"*{job}*.log")) - earlier)
         require(reason in text, f"the hook did not report `{reason}`: {text}")
         require(self.statefulset()["spec"] == before, "a refused upgrade changed the StatefulSet")
 
     def sync(self, *options: str, refusal: str | None = None) -> None:
-        """Deploys as Argo CD does: renders without `lookup`, runs the PreSync Job, and applies the rest if it succeeds."""
-        file, job = self.kubelet.directory / "rendered.yaml", "caucus-pre-upgrade"
-        earlier = set(self.kubelet.directory.glob(f"{job}*.log"))
-        file.write_text(self.run("helm", "template", "caucus", CHART, "--show-only", "templates/hooks.yaml", *options))
-        self.run("kubectl", "create", "-f", file)
+        """Deploys as Argo CD does: renders without `lookup`, runs the PreSync Jobs, and applies the rest if they succeed."""
+        file = self.kubelet.directory / "rendered.yaml"
 
-        def status() -> Any:
-            return self.kubelet.api.request(f"/apis/batch/v1/namespaces/{self.kubelet.namespace}/jobs/{job}")["status"]
+        def render(*selection: str) -> str:
+            return self.run("helm", "template", "caucus", CHART, *selection, *options)
 
-        self.wait("the PreSync Job", lambda: {"succeeded", "failed"} & status().keys())
-        log = "".join(log.read_text() for log in set(self.kubelet.directory.glob(f"{job}*.log")) - earlier)
-        require("failed" in status() and refusal in log if refusal else "succeeded" in status(), f"unexpected result: {log}")
-        self.run("kubectl", "delete", "-f", file)
-        if not refusal:
-            file.write_text(self.run("helm", "template", "caucus", CHART, "--no-hooks", *options))
+        def apply(manifests: str) -> None:
+            file.write_text(manifests)
             self.run("kubectl", "apply", "--server-side", "-f", file)
+
+        jobs = render("--show-only", "templates/hooks.yaml").split("---\n")
+
+        def run_job(name: str, failure: str | None = None) -> None:
+            path = f"/apis/batch/v1/namespaces/{self.kubelet.namespace}/jobs/{name}"
+            earlier = set(self.kubelet.directory.glob(f"{name}*.log"))
+            apply(next(job for job in jobs if f"  name: {name}\n" in job))
+            self.wait(f"the Job {name}", lambda: {"succeeded", "failed"} & self.kubelet.api.request(path)["status"].keys())
+            status = self.kubelet.api.request(path)["status"]
+            log = "".join(log.read_text() for log in set(self.kubelet.directory.glob(f"{name}*.log")) - earlier)
+            require("failed" in status and failure in log if failure else "succeeded" in status, f"unexpected result: {log}")
+            self.run("kubectl", "delete", "-f", file)
+
+        apply(render("--show-only", "templates/hook-access.yaml"))
+        run_job("caucus-prepare")
+        run_job("caucus-pre-upgrade", refusal)
+        if not refusal:
+            apply(render("--no-hooks"))
+            run_job("caucus-record-creation")
+
+    def secret(self) -> bytes:
+        return base64.b64decode(self.kubelet.get("secrets", "caucus-secret")["data"]["cluster.secret"])
+
+    def issue_credentials(self) -> None:
+        """Creates an application's user, whose certificate the writer then presents."""
+        self.command("credentials", "app", "--readwrite", "/load-", "--dir", "/var/lib/caucus/app")
+        self.credentials = pathlib.Path(shutil.copytree(self.pod(2).volumes["data"] / "app", self.kubelet.directory / "app"))
+
+    def require_closed(self) -> None:
+        """No pod serves a caller without credentials, and every peer port requires TLS."""
+        authority = ssl.create_default_context(cadata=self.command("secret", "ca", "--file", SECRET_FILE))
+        for pod in self.servers():
+            for context, expected in ((None, "refused"), (authority, "401")):
+                try:
+                    self.send(pod, "/anonymous", context, {})
+                    outcome = "served"
+                except (Failed, *REQUEST_ERRORS) as error:
+                    outcome = str(error) if context else "refused"
+                require(outcome.startswith(expected), f"an anonymous write to {pod.name}: {outcome}")
+            require('peers = "only"' in pod.execute("caucus", "config", "check"), f"{pod.name} accepts plaintext peers")
 
     def statefulset(self) -> Any:
         return self.kubelet.api.request(f"/apis/apps/v1/namespaces/{self.kubelet.namespace}/statefulsets/caucus")
@@ -96,8 +133,9 @@ class Release:
         return [pod for pod in self.kubelet.pods.values() if "subdomain" in pod.spec]
 
     def command(self, *arguments: str) -> str:
-        """Runs the command line in pod 2."""
-        credentials = ["--user", "root", "--password", self.password] if self.password else []
+        """Runs the command line in pod 2. A pod of the previous chart has no cluster secret."""
+        needs_password = self.password and "cluster-secret" not in self.pod(2).volumes
+        credentials = ["--user", "root", "--password", self.password or ""] if needs_password else []
         return self.pod(2).execute("caucus", *arguments, *credentials)
 
     def caucus(self, *arguments: str) -> Any:
@@ -146,16 +184,25 @@ class Release:
         self.slowest_write_s = 0
 
     def put(self, pod: Pod, key: str) -> None:
-        connection = http.client.HTTPConnection(pod.address, 7400, timeout=10)
+        context = None
         if tls := pod.volumes.get("client-tls"):
             context = ssl.create_default_context(cafile=tls / "ca.crt")
             context.load_cert_chain(tls / "tls.crt", tls / "tls.key")
-            connection.connect()
-            connection.sock = context.wrap_socket(connection.sock, server_hostname=f"caucus.{self.kubelet.namespace}.svc")
+        elif files := self.credentials:
+            context = ssl.create_default_context(cafile=files / "ca.crt")
+            context.load_cert_chain(files / "client.crt", files / "client.key")
         credentials = base64.b64encode(f"root:{self.password}".encode()).decode()
+        self.send(pod, key, context, {"authorization": f"Basic {credentials}"} if self.password else {})
+
+    def send(self, pod: Pod, key: str, context: ssl.SSLContext | None, headers: dict[str, str]) -> None:
+        """Writes a key, with the Service's name as the host."""
+        service = f"caucus.{self.kubelet.namespace}.svc"
+        connection = http.client.HTTPConnection(pod.address, 7400, timeout=10)
         try:
-            headers = {"authorization": f"Basic {credentials}"} if self.password else {}
-            connection.request("PUT", f"/v1/kv/{key.replace('/', '%2F')}", b"1", headers)
+            if context:
+                connection.connect()
+                connection.sock = context.wrap_socket(connection.sock, server_hostname=service)
+            connection.request("PUT", f"/v1/kv/{key.replace('/', '%2F')}", b"1", headers | {"host": f"{service}:7400"})
             response = connection.getresponse()
             require(response.status < 300, f"{response.status} {response.read()[:200]!r}")
         finally:

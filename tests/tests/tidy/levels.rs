@@ -12,8 +12,8 @@ const REPLAY_RULES: [&str; 2] = [
 
 /// The files that keep older clusters from serving. Elsewhere, a check of the floor is always true.
 const FLOOR_CHECKS: [&str; 11] = [
-    "deploy/caucus/cli/src/hook/pre_upgrade.rs",
     "deploy/caucus/doctor/src/cluster.rs",
+    "deploy/caucus/hook/src/pre_upgrade.rs",
     "deploy/caucus/node/src/floor.rs",
     "deploy/caucus/node/src/running/provisional.rs",
     "deploy/caucus/server/src/identity.rs",

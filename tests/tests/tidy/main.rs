@@ -105,7 +105,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("caucus-console", "http-message"),
     (
         "caucus-frontend",
-        "access api cancellation node-client console dns engine etcd-wire etcd-server follow http metrics node peer placement recipes ring router tls zookeeper-wire zookeeper-server",
+        "access accounts api cancellation node-client console dns engine etcd-wire etcd-server follow http metrics node peer placement recipes ring router tls zookeeper-wire zookeeper-server",
     ),
     ("caucus-backup", "api http-types"),
     (

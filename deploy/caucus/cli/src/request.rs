@@ -20,24 +20,28 @@ pub(crate) fn check_size(what: &str, bytes: usize) -> Result<(), Fatal> {
     }
 }
 
-pub(crate) fn get(path: impl Into<String>) -> ApiRequest {
+/// Returns a `GET` request.
+pub fn get(path: impl Into<String>) -> ApiRequest {
     ApiRequest::new(Method::GET, path.into())
 }
 
-pub(crate) fn delete(path: impl Into<String>) -> ApiRequest {
+/// Returns a `DELETE` request.
+pub fn delete(path: impl Into<String>) -> ApiRequest {
     ApiRequest::new(Method::DELETE, path.into())
 }
 
-pub(crate) fn post(path: impl Into<String>, json: impl Display) -> ApiRequest {
+/// Returns a `POST` request with a JSON body.
+pub fn post(path: impl Into<String>, json: impl Display) -> ApiRequest {
     ApiRequest::new(Method::POST, path.into()).body(json.to_string())
 }
 
-pub(crate) fn put(path: impl Into<String>, json: impl Display) -> ApiRequest {
+/// Returns a `PUT` request with a JSON body.
+pub fn put(path: impl Into<String>, json: impl Display) -> ApiRequest {
     ApiRequest::new(Method::PUT, path.into()).body(json.to_string())
 }
 
 /// Returns the JSON text of a request's body.
-pub(crate) fn body(request: &impl Serialize) -> String {
+pub fn body(request: &impl Serialize) -> String {
     serde_json::to_string(request).expect("a body has only string keys")
 }
 

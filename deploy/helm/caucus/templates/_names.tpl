@@ -26,7 +26,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{ include "caucus.name" . }}-nodes.$(POD_NAMESPACE).svc
 {{- end -}}
 
-{{/* A wildcard certificate requires at least two labels after the asterisk, so peer TLS uses the longer names. */}}
+{{/* A wildcard certificate requires at least two labels after the asterisk, so `tls.peer` uses the longer names. */}}
 {{- define "caucus.peerDomain" -}}
 {{- if eq .Values.tls.peer.mode "off" -}}
 {{ include "caucus.name" . }}-nodes
@@ -35,8 +35,19 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- end -}}
 {{- end -}}
 
-{{- define "caucus.scheme" -}}
-{{ ternary "https" "http" .Values.tls.client.enabled }}
+{{- define "caucus.secretName" -}}
+{{- .Values.security.existingSecret | default (printf "%s-secret" (include "caucus.name" .)) -}}
+{{- end -}}
+
+{{/* The names by which clients reach the Services, as a JSON list. The argument is (list ROOT NAMESPACE). */}}
+{{- define "caucus.hostNames" -}}
+{{- $root := first . -}}
+{{- $names := list -}}
+{{- range $service := list (include "caucus.name" $root) (printf "%s-nodes" (include "caucus.name" $root)) -}}
+  {{- $long := printf "%s.%s" $service (last $) -}}
+  {{- $names = concat $names (list $service $long (printf "%s.svc" $long) (printf "%s.svc.%s" $long $root.Values.clusterDomain)) -}}
+{{- end -}}
+{{- concat $names $root.Values.security.hostNames $root.Values.tls.client.extraDnsNames | uniq | toJson -}}
 {{- end -}}
 
 {{/* The address families of a Service. */}}
@@ -60,6 +71,6 @@ http://{{ include "caucus.name" $ }}-{{ add1 $index }}.{{ include "caucus.client
 {{- define "caucus.initialEndpoints" -}}
 {{- range $index := until (int .Values.replication) -}}
 {{- if $index }},{{ end -}}
-{{ include "caucus.scheme" $ }}://{{ include "caucus.name" $ }}-{{ add1 $index }}.{{ include "caucus.clientDomain" $ }}:7400
+https://{{ include "caucus.name" $ }}-{{ add1 $index }}.{{ include "caucus.clientDomain" $ }}:7400
 {{- end -}}
 {{- end -}}

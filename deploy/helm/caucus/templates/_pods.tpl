@@ -1,6 +1,5 @@
 {{/* The fields that the pods of the StatefulSet and of the Jobs share. */}}
 {{- define "caucus.pod" -}}
-automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   {{- toYaml .Values.podSecurityContext | nindent 2 }}
@@ -14,7 +13,7 @@ securityContext:
 imagePullSecrets:
   {{- uniq . | toYaml | nindent 2 }}
 {{- end }}
-{{- range $field := list "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" }}
+{{- range $field := list "priorityClassName" "nodeSelector" "tolerations" }}
 {{- with get $.Values $field }}
 {{ dict $field . | toYaml }}
 {{- end }}
@@ -44,14 +43,12 @@ securityContext:
 {{/* A map from each directory in /run/caucus to the Secret that it holds. */}}
 {{- define "caucus.secrets" -}}
 {{- $name := include "caucus.name" . -}}
+cluster-secret: {{ include "caucus.secretName" . | quote }}
 {{- if .Values.tls.client.enabled }}
 client-tls: {{ .Values.tls.client.existingSecret | default (printf "%s-client-tls" $name) | quote }}
 {{- end }}
 {{- if ne .Values.tls.peer.mode "off" }}
 peer-tls: {{ .Values.tls.peer.existingSecret | default (printf "%s-peer-tls" $name) | quote }}
-{{- end }}
-{{- if .Values.auth.enabled }}
-auth: {{ quote .Values.auth.existingSecret }}
 {{- end }}
 {{- if and .Values.backup.enabled .Values.backup.encryptionSecret }}
 backup: {{ quote .Values.backup.encryptionSecret }}

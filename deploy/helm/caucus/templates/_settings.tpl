@@ -12,8 +12,31 @@ accepts these JSON values. `$$` keeps Kubernetes from expanding `$(NAME)`.
 # A pod that has lost its volume joins under a new ID and replaces its former node.
 - name: CAUCUS_CLUSTER_REJOIN_AFTER_DATA_LOSS
   value: "true"
+# The time until which pods with empty volumes may create the cluster. Without the ConfigMap, the secret file decides.
+- name: CAUCUS_CLUSTER_CREATE_BEFORE
+  valueFrom:
+    configMapKeyRef:
+      name: {{ include "caucus.name" . }}-creation
+      key: createBefore
+      optional: true
 - name: CAUCUS_NODE_DATA_DIR
   value: /var/lib/caucus/data
+- name: CAUCUS_SECURITY_SECRET_FILE
+  value: /run/caucus/cluster-secret/cluster.secret
+- name: CAUCUS_SECURITY_HOST_NAMES
+  value: {{ include "caucus.hostNames" (list . "$(POD_NAMESPACE)") | squote }}
+{{- with .Values.security }}
+{{- with .anonymousNetworks }}
+{{ include "caucus.setting" (list "security.anonymous_networks" .) }}
+{{- end }}
+{{- if .plaintextClients }}
+{{ include "caucus.setting" (list "security.plaintext_clients" true) }}
+{{- end }}
+{{- with .open }}
+- name: CAUCUS_SECURITY_OPEN
+  value: {{ join "," . }}
+{{- end }}
+{{- end }}
 # These addresses accept IPv6 and IPv4, and also work on a kernel without IPv6.
 - name: CAUCUS_LISTEN_CLIENT
   value: "[::]:7400"
@@ -69,6 +92,11 @@ accepts these JSON values. `$$` keeps Kubernetes from expanding `$(NAME)`.
   value: /run/caucus/peer-tls/tls.key
 - name: CAUCUS_TLS_PEER_CA
   value: /run/caucus/peer-tls/ca.crt
+{{- if and (eq .Values.tls.peer.mode "only") .Values.tls.peer.issuerRef (not (.Values.extraConfig.tls).peer_names) }}
+# The issuer may also sign the certificates of clients.
+- name: CAUCUS_TLS_PEER_NAMES
+  value: {{ include "caucus.name" . }}-peer
+{{- end }}
 {{- end }}
 {{- with .Values.backup }}
 {{- if .enabled }}
@@ -88,6 +116,7 @@ accepts these JSON values. `$$` keeps Kubernetes from expanding `$(NAME)`.
 {{- define "caucus.settings" -}}
 {{- $derived := include "caucus.derivedSettings" . -}}
 {{- $taken := list "CAUCUS_NODE_ID" "CAUCUS_NODE_ZONE" "CAUCUS_NODE_MEMORY_BYTES" -}}
+{{- $taken = concat $taken (list "CAUCUS_SECURITY_OPEN" "CAUCUS_SECURITY_ANONYMOUS_NETWORKS" "CAUCUS_SECURITY_PLAINTEXT_CLIENTS") -}}
 {{- range fromYamlArray $derived }}{{ $taken = append $taken .name }}{{ end -}}
 {{ $derived }}
 {{- range $section, $fields := .Values.extraConfig }}
@@ -106,16 +135,12 @@ accepts these JSON values. `$$` keeps Kubernetes from expanding `$(NAME)`.
 {{- end }}
 {{- end -}}
 
-{{/* The variables of the command line's TLS connection. The server's certificate is also its client certificate. */}}
-{{- define "caucus.clientTls" -}}
-{{- if .Values.tls.client.enabled -}}
+{{/* The variables with which the command line and the hooks act as root. */}}
+{{- define "caucus.credentials" -}}
+- name: CAUCUS_SECRET
+  value: /run/caucus/cluster-secret/cluster.secret
+{{- if .Values.tls.client.enabled }}
 - name: CAUCUS_CACERT
   value: /run/caucus/client-tls/ca.crt
-{{- if .Values.tls.client.requireCertificate }}
-- name: CAUCUS_CERT
-  value: /run/caucus/client-tls/tls.crt
-- name: CAUCUS_KEY
-  value: /run/caucus/client-tls/tls.key
-{{- end }}
 {{- end }}
 {{- end -}}

@@ -28,6 +28,13 @@
 {{- if and .Values.tls.client.requireCertificate (not .Values.tls.client.enabled) -}}
   {{- fail "tls.client.requireCertificate requires tls.client.enabled" -}}
 {{- end -}}
+{{- $isPeerPortOpen := has "peers" .Values.security.open -}}
+{{- if and (has .Values.tls.peer.mode (list "accept" "use")) (not $isPeerPortOpen) -}}
+  {{- fail (printf "tls.peer.mode %q accepts plaintext peers, so security.open must list `peers`" .Values.tls.peer.mode) -}}
+{{- end -}}
+{{- if not (has "root" ((.Values.extraConfig.tls).client_names | default (list "root") | toJson | splitList "\"")) -}}
+  {{- fail "extraConfig.tls.client_names must be a list with `root`, the name in the certificate of the hooks" -}}
+{{- end -}}
 {{- if and .Values.auth.enabled (not .Values.auth.existingSecret) -}}
   {{- fail "auth.enabled requires auth.existingSecret, a Secret with the key `password`" -}}
 {{- end -}}
@@ -75,6 +82,9 @@
   {{- $from := $installed.CAUCUS_TLS_PEERS -}}
   {{- if not (has (int (sub (get $steps $from) (get $steps $.Values.tls.peer.mode))) (list -1 0 1)) -}}
     {{- fail (printf "tls.peer.mode is %q, and changes by one step per upgrade: off, accept, use, only" $from) -}}
+  {{- end -}}
+  {{- if and (eq $from "accept") (eq $.Values.tls.peer.mode "off") (not $isPeerPortOpen) -}}
+    {{- fail "tls.peer.mode is \"accept\", so the running pods dial in plaintext, and security.open must list `peers`" -}}
   {{- end -}}
 {{- end -}}
 {{- end -}}

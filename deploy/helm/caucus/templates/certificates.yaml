@@ -1,11 +1,10 @@
 {{- include "caucus.normalize" . -}}
 {{- $name := include "caucus.name" . -}}
-{{- $service := printf "%s.%s" $name .Release.Namespace -}}
 {{- $pods := printf "*.%s-nodes.%s.svc" $name .Release.Namespace -}}
-{{- $clientNames := list $pods $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain) -}}
+{{- $clientNames := list $pods -}}
 {{- /* A client matches an IP address only against the certificate's IP addresses, never against its DNS names. */ -}}
 {{- $addresses := list -}}
-{{- range .Values.tls.client.extraDnsNames -}}
+{{- range include "caucus.hostNames" (list . .Release.Namespace) | fromJsonArray -}}
   {{- if regexMatch "^[0-9.]+$|:" . -}}
     {{- $addresses = append $addresses . -}}
   {{- else -}}

@@ -1,11 +1,19 @@
 {{- include "caucus.normalize" . -}}
 {{- $name := include "caucus.name" . -}}
-{{- $secrets := pick (include "caucus.secrets" . | fromYaml) "client-tls" "auth" -}}
 {{- $previous := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int -}}
-{{- $jobs := dict "pre-upgrade" "pre-install,pre-upgrade,pre-rollback" -}}
+{{- $security := .Values.security -}}
+{{- $jobs := dict "prepare" "pre-install,pre-upgrade" "pre-upgrade" "pre-install,pre-upgrade,pre-rollback" -}}
+{{- $_ := set $jobs "record-creation" "post-install,post-upgrade" -}}
 {{- if .Values.auth.enabled }}{{ $_ := set $jobs "enable-auth" "post-install,post-upgrade,post-rollback" }}{{ end -}}
 {{- range $job, $events := $jobs }}
 {{- with $ }}
+{{- /* A Job uses either the Kubernetes API or the cluster's credentials. */}}
+{{- $usesApi := has $job (list "prepare" "record-creation") }}
+{{- $secrets := dict }}
+{{- if not $usesApi }}
+  {{- $secrets = omit (include "caucus.secrets" . | fromYaml) "backup" }}
+  {{- if .Values.auth.enabled }}{{ $_ := set $secrets "auth" .Values.auth.existingSecret }}{{ end }}
+{{- end }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -15,6 +23,8 @@ metadata:
     {{- include "caucus.labels" . | nindent 4 }}
   annotations:
     helm.sh/hook: {{ $events }}
+    helm.sh/hook-weight: {{ ternary "-1" "0" $usesApi | quote }}
+    helm.sh/hook-output-log-policy: hook-failed
     # A failed Job stays, so that its log can be read.
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
@@ -31,6 +41,10 @@ spec:
       {{- end }}
     spec:
       restartPolicy: Never
+      automountServiceAccountToken: {{ $usesApi }}
+      {{- with ternary (printf "%s-hook" $name) .Values.serviceAccountName $usesApi }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       {{- include "caucus.pod" . | nindent 6 }}
       {{- with .Values.nodeAffinity }}
       affinity:
@@ -43,20 +57,37 @@ spec:
           args:
             - hook
             - {{ $job }}
-            {{- if eq $job "pre-upgrade" }}
+            {{- if eq $job "prepare" }}
+            - --statefulset={{ $name }}
+            - --initial-pods={{ int .Values.replication }}
+            {{- if not $security.existingSecret }}
+            - --create-secret={{ include "caucus.secretName" . }}
+            {{- end }}
+            {{- else if eq $job "record-creation" }}
+            - --statefulset={{ $name }}
+            - --probes={{ include "caucus.initialProbes" . }}
+            {{- else if eq $job "pre-upgrade" }}
             - --statefulset={{ $name }}
             - --replicas={{ int .Values.replicaCount }}
             - --previous-replicas={{ $previous }}
             - --probes={{ include "caucus.initialProbes" . }}
+            {{- if or .Values.tls.client.enabled $security.plaintextClients $security.anonymousNetworks }}
+            - --client-tls-is-chosen
+            {{- end }}
+            {{- if .Values.tls.client.requireCertificate }}
+            - --requires-certificate
+            {{- end }}
             {{- if not .Values.rollout.checkQuorum }}
             - --skip-quorum-check
             {{- end }}
             {{- end }}
           env:
             {{- include "caucus.podField" (list "POD_NAMESPACE" "metadata.namespace") | nindent 12 }}
+            {{- if not $usesApi }}
             - name: CAUCUS_ENDPOINTS
               value: {{ include "caucus.initialEndpoints" . }}
-            {{- include "caucus.clientTls" . | nindent 12 }}
+            {{- include "caucus.credentials" . | nindent 12 }}
+            {{- end }}
             {{- if eq $job "pre-upgrade" }}
             # The settings of the first pod, which the hook validates.
             - name: POD_NAME
@@ -77,7 +108,7 @@ spec:
         - name: {{ $directory }}
           secret:
             secretName: {{ quote $secret }}
-            {{- if and (eq $job "pre-upgrade") (eq $directory "client-tls") $.Values.tls.client.issuerRef }}
+            {{- if and (eq $job "pre-upgrade") (dig (trimSuffix "-tls" $directory) "issuerRef" false $.Values.tls) }}
             # cert-manager issues the first certificate after this Job.
             optional: true
             {{- end }}

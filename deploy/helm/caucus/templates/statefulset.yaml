@@ -36,6 +36,10 @@ spec:
         {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
+      automountServiceAccountToken: false
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       {{- include "caucus.pod" . | nindent 6 }}
       # After the wait for a quorum, shutdown takes 5 s for endpoint removal, then at most 3 s for leadership transfers, 5 s for
       # clients and 75 s for storage.
@@ -80,13 +84,13 @@ spec:
               value: /var/lib/caucus/data
             - name: CAUCUS_ENDPOINTS
               value: {{ include "caucus.initialEndpoints" . }}
-            {{- include "caucus.clientTls" . | nindent 12 }}
+            {{- include "caucus.credentials" . | nindent 12 }}
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - name: data
               mountPath: /var/lib/caucus
-            {{- include "caucus.secretMounts" (pick $secrets "client-tls" "auth") | trim | nindent 12 }}
+            {{- include "caucus.secretMounts" (pick $secrets "cluster-secret" "client-tls") | trim | nindent 12 }}
       containers:
         - name: caucus
           {{- include "caucus.container" . | nindent 10 }}
@@ -107,8 +111,8 @@ spec:
             {{- include "caucus.settings" . | nindent 12 }}
             # The command line in this container, for the preStop hook and `kubectl exec`.
             - name: CAUCUS_ENDPOINTS
-              value: {{ include "caucus.scheme" . }}://$(POD_NAME).{{ include "caucus.clientDomain" . }}:7400
-            {{- include "caucus.clientTls" . | nindent 12 }}
+              value: https://$(POD_NAME).{{ include "caucus.clientDomain" . }}:7400
+            {{- include "caucus.credentials" . | nindent 12 }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -173,7 +177,6 @@ spec:
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-      {{- if or $secrets (and $backup.enabled $backup.existingClaim) .Values.extraVolumes }}
       volumes:
         {{- range $directory, $secret := $secrets }}
         - name: {{ $directory }}
@@ -188,10 +191,6 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-      {{- else }}
-      # A kustomization can append to this list.
-      volumes: []
-      {{- end }}
   volumeClaimTemplates:
     # The API server adds the type, and Argo CD would report its absence as a difference.
     - apiVersion: v1

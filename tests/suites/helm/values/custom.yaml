@@ -6,6 +6,12 @@ replication: 5
 persistence: {size: 1Ti, storageClass: "true"}
 resources: {limits: {memory: 4Gi}}
 history: {keepSeconds: 0, keepRevisions: 100000000}
+security:
+  existingSecret: "0"
+  hostNames: [caucus.example.test, "fd00::1"]
+  anonymousNetworks: [10.0.0.0/8]
+  plaintextClients: true
+  open: [peers]
 tls:
   client: {enabled: true, existingSecret: "1e3"}
   peer: {mode: accept, existingSecret: "null"}

@@ -11,7 +11,7 @@ use super::manifests::pod_hooks;
 use super::plain;
 use super::pods::LoopbackPods;
 
-/// Runs every hook on a healthy cluster. Authentication is enabled afterwards.
+/// Runs every hook on a healthy cluster. `root` has a password afterwards.
 pub(super) fn check_all(pods: &mut LoopbackPods) {
     check_prepare_volume(pods);
     check_pre_upgrade(pods);
@@ -59,8 +59,8 @@ fn check_prepare_volume(pods: &LoopbackPods) {
 
 /// Under Argo CD, only this hook knows the running settings.
 fn check_pre_upgrade(pods: &LoopbackPods) {
-    pre_upgrade(pods, "--peer-tls=accept").succeeds();
-    pre_upgrade(pods, "--peer-tls=only").fails(1, &["tls.peer.mode is \"off\""]);
+    pre_upgrade(pods, "").succeeds();
+    pre_upgrade(pods, "--peer-tls=accept").fails(1, &["tls.peer.mode is \"only\""]);
     pre_upgrade(pods, "--replication=5").fails(1, &["replication is fixed at 3"]);
 }
 
@@ -110,8 +110,6 @@ fn check_enable_auth(pods: &LoopbackPods) {
     for _ in 0..2 {
         hook(pods, 1, "hook enable-auth").assert_stderr(0, &["authentication is enabled"]);
     }
-    pre_upgrade(pods, "").succeeds();
     store("wrong");
     hook(pods, 1, "hook enable-auth").fails(1, &["does not hold the password of root"]);
-    pre_upgrade(pods, "").fails(1, &["the current password of root"]);
 }

@@ -1,21 +1,22 @@
 //! The Docker Compose and Kubernetes manifests. `tests/suites/helm/lint` validates them against their schemas; these tests
 //! check what a schema cannot.
 
+use std::path::Path;
 use std::process::Command;
 
-use caucus_tests::process::{command, finish};
+use caucus_tests::process::{command, finish, run};
 use caucus_tests::{programs, report_skip};
 use serde_json::Value;
 
 use super::{deployed, plain, text};
 
-fn read(path: &str) -> Value {
+pub(super) fn read(path: &str) -> Value {
     let read = serde_saphyr::from_str(&text(&deployed(path)));
     read.unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// Returns the items of a list or the values of an object.
-fn items(value: &Value) -> Vec<&Value> {
+pub(super) fn items(value: &Value) -> Vec<&Value> {
     match value {
         Value::Array(items) => items.iter().collect(),
         Value::Object(fields) => fields.values().collect(),
@@ -23,24 +24,10 @@ fn items(value: &Value) -> Vec<&Value> {
     }
 }
 
-fn word(value: &Value) -> &str {
+pub(super) fn word(value: &Value) -> &str {
     value
         .as_str()
         .unwrap_or_else(|| panic!("not a string: {value}"))
-}
-
-#[test]
-fn compose_node_settings_are_valid() {
-    let compose = read("docker/compose.yml");
-    let services = items(&compose["services"]).into_iter();
-    let nodes: Vec<&Value> = services.filter(|it| it["image"] == "caucus").collect();
-    assert_eq!(nodes.len(), 3);
-    for node in nodes {
-        let mut check = command("config check");
-        let settings = node["environment"].as_object().expect("settings");
-        check.envs(settings.iter().map(|(name, value)| (name, word(value))));
-        finish(&mut check).succeeds();
-    }
 }
 
 /// Prometheus finds its files where Compose mounts them, and the files are valid.
@@ -105,14 +92,24 @@ fn container() -> Value {
     read("kubernetes/statefulset.yaml")["spec"]["template"]["spec"]["containers"][0].take()
 }
 
-/// Returns the environment that the StatefulSet gives a pod.
-pub(super) fn pod_environment(pod: u32) -> Vec<(String, String)> {
+/// Returns the environment that the StatefulSet gives a pod, without its optional ConfigMap. `secret` stands for the Secret's volume.
+pub(super) fn pod_environment(pod: u32, secret: &Path) -> Vec<(String, String)> {
     let mut variables: Vec<(String, String)> = Vec::new();
     for variable in items(&container()["env"]) {
-        let value = value(variable, pod, &variables);
-        variables.push((word(&variable["name"]).to_owned(), value));
+        if variable["valueFrom"]["configMapKeyRef"]["optional"] != true {
+            let value = value(variable, pod, &variables);
+            let value = value.replace("/run/caucus/cluster-secret", plain(secret));
+            variables.push((word(&variable["name"]).to_owned(), value));
+        }
     }
     variables
+}
+
+/// Writes the file of the pods' Secret to a directory, with the command of the manual.
+pub(super) fn create_secret(dir: &Path) {
+    let hosts = "caucus-1.caucus-nodes,caucus-2.caucus-nodes,caucus-3.caucus-nodes";
+    let file = dir.join("cluster.secret");
+    run(&["init", hosts, "--no-context", "--file", plain(&file)]).succeeds();
 }
 
 /// Returns the arguments of the init container, with this pod index, and those of the preStop hook.
@@ -131,7 +128,9 @@ pub(super) fn pod_hooks(pod: u32) -> [String; 2] {
 }
 
 fn pod_config(pod: u32) -> toml::Table {
-    let checked = finish(command("config check").envs(pod_environment(pod)));
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+    create_secret(dir.path());
+    let checked = finish(command("config check").envs(pod_environment(pod, dir.path())));
     assert_eq!(checked.stderr, "");
     checked.succeeds().parse().expect("the output is TOML")
 }
@@ -142,6 +141,19 @@ fn pods_request_their_index_as_node_id_without_a_shell() {
     for pod in 1..=4 {
         assert_eq!(pod_config(pod)["node"]["id"].as_integer(), Some(pod.into()));
     }
+}
+
+#[test]
+fn pods_are_secure_and_know_the_names_of_their_service() {
+    let config = pod_config(4);
+    assert_eq!(config["tls"]["peers"].as_str(), Some("only"));
+    let security = &config["security"];
+    for exception in ["open", "anonymous_networks"] {
+        assert_eq!(security[exception].as_array(), Some(&Vec::new()));
+    }
+    assert_eq!(security["plaintext_clients"].as_bool(), Some(false));
+    let names = security["host_names"].as_array().expect("a list");
+    assert!(names.contains(&"caucus.default.svc".into()), "{names:?}");
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! Deployment artifacts: the systemd integration, the Debian package, shell completions and the manifests.
 
+mod compose;
 mod hooks;
 mod manifests;
 mod package;
+mod package_scripts;
 mod pods;
 mod supervisor;
 

@@ -105,7 +105,7 @@ impl ScratchRoot {
 /// Uncomments the lines of the example that are settings rather than prose.
 fn uncommented(example: &str) -> String {
     let lines = example.lines().map(|line| match line.strip_prefix('#') {
-        Some(field) if !field.starts_with(' ') || field.starts_with("    {") => field,
+        Some(field) if !field.starts_with(' ') => field,
         _ => line,
     });
     lines.collect::<Vec<_>>().join("\n")
@@ -129,7 +129,17 @@ fn the_package_keeps_configuration_and_data() {
     let example = text(&file);
     let whole = machine.dir.path().join("whole.toml");
     std::fs::write(&whole, uncommented(&example)).expect("failed to write the configuration file");
-    run(&["config", "check", "--config", plain(&whole)]).succeeds();
+    let secret = whole.with_file_name("cluster.secret");
+    run(&[
+        "init",
+        "127.0.0.1",
+        "--no-context",
+        "--file",
+        plain(&secret),
+    ])
+    .succeeds();
+    let checked = run(&["config", "check", "--config", plain(&whole)]).succeeds();
+    assert!(checked.contains("peers = \"only\""), "{checked}");
     assert!(text(&machine.at("etc/passwd")).contains("caucus:"));
     let examined = [
         "usr/share/man/man1/caucus-kv-put.1.gz",

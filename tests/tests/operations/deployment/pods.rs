@@ -4,15 +4,14 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Command;
 
-use caucus_tests::http::Client;
-use caucus_tests::process::{ChildProcess, command, run_at};
+use caucus_tests::process::{ChildProcess, Finished, command, finish};
 use caucus_tests::wait::{LIMIT, wait_for, wait_until};
-use caucus_tests::{kv, ports, report_skip};
-use serde_json::{Value, json};
+use caucus_tests::{ports, report_skip};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::hooks;
-use super::manifests::pod_environment;
+use super::manifests::{create_secret, pod_environment};
 
 const PODS: [u16; 3] = [1, 2, 3];
 const KEY: &str = "/kept/key";
@@ -35,9 +34,10 @@ impl LoopbackPods {
             base: ports::free_base(3),
             dir: tempfile::tempdir().expect("failed to create a temporary directory"),
         };
+        create_secret(pods.dir.path());
         pods.start_all();
         pods.await_members(&[1, 2, 3]);
-        kv::put(&mut pods.client(1), KEY, &json!("kept"));
+        pods.execute(1, &format!("kv put {KEY} kept")).succeeds();
         pods
     }
 
@@ -46,8 +46,9 @@ impl LoopbackPods {
         format!("{}:{}", self.host, self.base + 10 * (pod - 1) + offset)
     }
 
-    fn client(&self, pod: u16) -> Client {
-        Client::new(&self.address(pod, 0))
+    /// The equivalent of `kubectl exec`.
+    fn execute(&self, pod: u16, line: &str) -> Finished {
+        finish(&mut self.command(pod, line))
     }
 
     pub(super) fn volume(&self, pod: u16) -> PathBuf {
@@ -65,7 +66,7 @@ impl LoopbackPods {
             value = value.replace(&format!("{name}:7401"), &address(pod, 1));
             value = value.replace(&format!("{name}.default.svc:7400"), &address(pod, 0));
         }
-        let is_local = !value.contains("caucus-nodes")
+        let is_local = !value.contains(".caucus-nodes")
             && !value.contains("[::]")
             && !value.contains("0.0.0.0");
         assert!(is_local, "{value} is not on loopback");
@@ -75,7 +76,7 @@ impl LoopbackPods {
     /// Returns a command with the environment of the pod.
     pub(super) fn command(&self, pod: u16, line: &str) -> Command {
         let mut command = command(line);
-        for (name, value) in pod_environment(pod.into()) {
+        for (name, value) in pod_environment(pod.into(), self.dir.path()) {
             command.env(name, self.on_loopback(pod, value));
         }
         command.env("CAUCUS_NODE_DATA_DIR", self.volume(pod));
@@ -102,7 +103,7 @@ impl LoopbackPods {
 
     pub(super) fn await_ready(&self) {
         for pod in PODS {
-            let is_ready = || run_at(&self.address(pod, 0), "ready").code == Some(0);
+            let is_ready = || self.execute(pod, "ready").code == Some(0);
             wait_until("a pod to be ready", LIMIT, is_ready);
         }
     }
@@ -110,8 +111,8 @@ impl LoopbackPods {
     /// Waits until the cluster consists of exactly these nodes, each with a replica of every group.
     fn await_members(&self, expected: &[u64]) {
         wait_for("the expected nodes to hold all replicas", LIMIT, || {
-            let response = self.client(1).request("GET", "/v1/cluster", &[], b"").ok();
-            let cluster = response.filter(|response| response.status == 200)?.json();
+            let cluster: Value =
+                serde_json::from_str(&self.execute(1, "cluster -o json").stdout).ok()?;
             let (nodes, groups) = (cluster["nodes"].as_array()?, cluster["groups"].as_array()?);
             let is_full =
                 |node: &Value| node["replicas"] == groups.len() && node["in_placement"] == true;
@@ -135,8 +136,8 @@ impl LoopbackPods {
 
     fn assert_serves(&self) {
         for pod in PODS {
-            let found = kv::get(&mut self.client(pod), KEY).expect("the write was acknowledged");
-            assert_eq!(found["value"], "kept");
+            let found = self.execute(pod, &format!("kv get {KEY}")).succeeds();
+            assert_eq!(found.trim(), "kept");
         }
     }
 }

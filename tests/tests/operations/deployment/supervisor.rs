@@ -129,6 +129,8 @@ fn the_unit_allows_an_audit_log_and_reads_credentials() {
     let unit = text(&deployed("systemd/caucus.service"));
     for setting in [
         "LogsDirectory=caucus",
+        "CacheDirectory=caucus",
+        "StateDirectoryMode=0700",
         "EnvironmentFile=-/etc/caucus/environment",
     ] {
         assert!(unit.lines().any(|line| line == setting), "{setting}");

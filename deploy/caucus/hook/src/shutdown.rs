@@ -11,16 +11,16 @@ use serde::de::IgnoredAny;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::client::send;
-use crate::endpoints::{Endpoints, Error};
-use crate::request::{body, get, post};
+use crate::client::send;
+use caucus_cli::endpoints::{Endpoints, Error};
+use caucus_cli::request::{body, get, post};
 
 const GROUP: &str = "/v1/members/caucus-pre-stop";
 const MEMBER_TTL_SECONDS: i64 = 30;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Announces that this node waits to stop. Returns whether a node is down, and all others wait too.
-pub(super) async fn announce(endpoints: &Endpoints, node: u32) -> Result<bool, Error> {
+pub(crate) async fn announce(endpoints: &Endpoints, node: u32) -> Result<bool, Error> {
     let nodes: Vec<NodeInfo> = send(endpoints, get("/v1/nodes")).await?;
     if !nodes.iter().any(is_down) {
         return Ok(false);

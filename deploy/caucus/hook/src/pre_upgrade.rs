@@ -9,12 +9,13 @@ use serde::de::IgnoredAny;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep};
 
-use super::client::{HookConnection, cluster_state, send};
-use super::setting_changes::RestrictedSettings;
-use crate::endpoints::{ApiRequest, Endpoints};
-use crate::fatal::Fatal;
-use crate::notice;
-use crate::request::{delete, get, post};
+use crate::client::{HookConnection, cluster_state, send};
+use crate::client_port::ClientPort;
+use crate::setting_changes::RestrictedSettings;
+use caucus_cli::endpoints::{ApiRequest, Endpoints};
+use caucus_cli::fatal::Fatal;
+use caucus_cli::notice;
+use caucus_cli::request::{delete, get, post};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time for which a failed quorum check is repeated.
@@ -56,17 +57,24 @@ fn ordinal(peer_address: &str, statefulset: &str) -> Option<u32> {
     ordinal.parse().ok().filter(|_| is_ours)
 }
 
-pub(super) async fn run(args: Args) -> Result<(), Fatal> {
-    args.settings.check().await?;
-    if args.connection.lacks_ca() {
-        return without_cluster(&args, "the Secret of tls.client has no ca.crt yet").await;
+pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
+    let port = ClientPort::examine(&args.connection.endpoints).await?;
+    args.settings.check(port).await?;
+    caucus_server::server::check_environment()?;
+    let mut endpoints = args.connection.connect()?;
+    let mut cluster = cluster_state(&endpoints).await;
+    if cluster.is_err() {
+        // The upgrade may be the one that gives the nodes the secret. A node that requires certificates is not examined.
+        let has_tls = port.is_none_or(|port| port.has_tls);
+        endpoints = args.connection.connect_without_secret(has_tls)?;
+        cluster = cluster_state(&endpoints).await;
     }
-    let endpoints = args.connection.connect()?;
-    let cluster = match cluster_state(&endpoints).await {
+    let cluster = match cluster {
         Ok(cluster) => cluster,
         Err(error) if matches!(error.code(), Some("not_signed_in" | "permission_denied")) => {
             return Err(Fatal::failed(
-                "the cluster requires authentication; auth.existingSecret must hold the current password of root",
+                "the cluster refuses the hook: the pods must have this cluster secret, or auth.existingSecret must hold the \
+                 current password of root",
             ));
         }
         Err(error) => return without_cluster(&args, &error.to_string()).await,
@@ -114,7 +122,7 @@ fn check_level(level: u32, statefulset: &str) -> Result<(), Fatal> {
     )))
 }
 
-/// The cluster may not exist yet, may be down, or may not use TLS yet. Only a scale-down requires a connection.
+/// The cluster may not exist yet, may be down, or may have certificates of another CA. Only a scale-down requires a connection.
 async fn without_cluster(args: &Args, cause: &str) -> Result<(), Fatal> {
     notice!("{cause}");
     let resolves = async |host: &str| lookup_host((host, 0)).await.is_ok();

@@ -4,14 +4,14 @@ use std::path::Path;
 
 /// The fields of the file `IDENTITY` that a registration sets.
 #[derive(Debug, serde::Deserialize)]
-pub(super) struct RegisteredNode {
-    pub(super) node: u32,
-    pub(super) cluster_id: String,
+pub(crate) struct RegisteredNode {
+    pub(crate) node: u32,
+    pub(crate) cluster_id: String,
 }
 
 impl RegisteredNode {
     /// Returns `None` if the file is missing or invalid, or if the node has not joined a cluster yet.
-    pub(super) fn read(data_dir: &Path) -> Option<RegisteredNode> {
+    pub(crate) fn read(data_dir: &Path) -> Option<RegisteredNode> {
         serde_json::from_slice(&std::fs::read(data_dir.join("IDENTITY")).ok()?).ok()
     }
 }

@@ -8,11 +8,11 @@ use std::{fs, io};
 use caucus_http_types::cluster::{Cluster, ClusterStatus};
 use tokio::time::{sleep, timeout};
 
-use super::client::{HookConnection, cluster_state};
-use super::identity::RegisteredNode;
-use crate::endpoints::Endpoints;
-use crate::fatal::Fatal;
-use crate::notice;
+use crate::client::{HookConnection, cluster_state};
+use crate::identity::RegisteredNode;
+use caucus_cli::endpoints::Endpoints;
+use caucus_cli::fatal::Fatal;
+use caucus_cli::notice;
 
 /// The wait is limited, because the cluster may need this node for its quorum.
 const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -37,7 +37,7 @@ pub struct Args {
     connection: HookConnection,
 }
 
-pub(super) async fn run(args: Args) -> Result<(), Fatal> {
+pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let owner = RegisteredNode::read(&args.data_dir);
     let Some(owner) = owner.filter(|_| args.ordinal > args.initial_pods) else {
         return Ok(());

@@ -6,13 +6,13 @@ use std::time::Duration;
 use caucus_http_types::cluster::{NodeInfo, NodeState, SafeToStop, StopReservationRequest};
 use tokio::time::{Instant, sleep};
 
-use super::client::{HookConnection, send};
-use super::identity::RegisteredNode;
-use super::shutdown;
-use crate::endpoints::{Endpoints, Error};
-use crate::fatal::Fatal;
-use crate::notice;
-use crate::request::{body, get, post};
+use crate::client::{HookConnection, send};
+use crate::identity::RegisteredNode;
+use crate::shutdown;
+use caucus_cli::endpoints::{Endpoints, Error};
+use caucus_cli::fatal::Fatal;
+use caucus_cli::notice;
+use caucus_cli::request::{body, get, post};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After this many consecutive checks without a verdict, the node is isolated or the whole cluster is stopping, and a wait
@@ -28,15 +28,15 @@ pub struct Args {
     data_dir: PathBuf,
 
     /// The longest wait for a quorum without the node.
-    #[arg(long, value_name = "DURATION", value_parser = crate::times::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = caucus_cli::times::duration)]
     quorum_wait: Duration,
 
     /// The longest wait for a stopped node to return while all other nodes are waiting to stop.
-    #[arg(long, default_value = "120s", value_name = "DURATION", value_parser = crate::times::duration)]
+    #[arg(long, default_value = "120s", value_name = "DURATION", value_parser = caucus_cli::times::duration)]
     shutdown_wait: Duration,
 
     /// The final delay, in which the Services stop routing to the pod.
-    #[arg(long, default_value = "5s", value_name = "DURATION", value_parser = crate::times::duration)]
+    #[arg(long, default_value = "5s", value_name = "DURATION", value_parser = caucus_cli::times::duration)]
     delay: Duration,
 
     #[command(flatten)]
@@ -50,7 +50,7 @@ enum StopCheck {
     Inconclusive(String),
 }
 
-pub(super) async fn run(args: Args) -> Result<(), Fatal> {
+pub(crate) async fn run(args: Args) -> Result<(), Fatal> {
     let waited = wait_for_quorum(&args).await;
     sleep(args.delay).await;
     waited
