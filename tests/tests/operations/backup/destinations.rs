@@ -1,7 +1,9 @@
 //! Failing backup destinations. Each S3 test uses explicit credentials and its own loopback endpoint.
 
+use std::fs::Permissions;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::thread;
 
@@ -70,6 +72,24 @@ fn failure(cluster: &DevCluster) -> String {
     assert!(metrics.sum("caucus_backup_success_time_seconds", &[]) > 0.0);
     run_at(&cluster.endpoints(), "kv put /served 1").succeeds();
     line
+}
+
+#[test]
+fn an_archive_makes_its_file_private() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let file = tempfile::tempfile().expect("a file");
+    let readable = Permissions::from_mode(0o644);
+    file.set_permissions(readable).expect("the mode is set");
+    let mut create = command("backup create -");
+    create.env("CAUCUS_ENDPOINTS", cluster.endpoints());
+    create.stdout(file.try_clone().expect("a descriptor"));
+    assert!(create.output().expect("the command runs").status.success());
+    let mode = file
+        .metadata()
+        .expect("the file exists")
+        .permissions()
+        .mode();
+    assert_eq!(mode & 0o777, 0o600);
 }
 
 #[test]
