@@ -112,6 +112,35 @@ fn controller_creates_the_cluster_then_the_groups_then_idles() {
     assert_eq!(decide(&catalog, &all, &beginning), None);
 }
 
+#[test]
+fn a_secure_cluster_has_authentication_before_its_first_group() {
+    let (mut beginning, mut catalog) = (beginning(), Catalog::new());
+    beginning.bootstrap.authentication = Some(crate::Authentication([7; 32]));
+    let nodes = [1, 2, 3].map(NodeId);
+    let health = Health {
+        levels: nodes
+            .map(|node| (node, FormatLevel::LATEST.number()))
+            .into(),
+        usable: nodes.into(),
+        ..Health::default()
+    };
+    let init = decide(&catalog, &health, &beginning).unwrap();
+    for command in [init, node(1, true), node(2, true), node(3, true)] {
+        catalog.apply(command).response.unwrap();
+    }
+    while catalog.groups().next().is_none() {
+        let command = decide(&catalog, &health, &beginning).unwrap();
+        assert_eq!(
+            matches!(command, Command::CreateGroups(_)),
+            catalog.accounts().is_on()
+        );
+        catalog.apply(command).response.unwrap();
+    }
+    let root = catalog.accounts().user("root").unwrap();
+    assert!(root.password.is_empty() && root.roles == ["root"]);
+    assert_eq!(catalog.accounts().secret()[..], [7; 32]);
+}
+
 /// Returns a catalog with four nodes, and groups on the first three.
 fn grown() -> Catalog {
     let mut catalog = Catalog::new();
