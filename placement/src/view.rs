@@ -180,8 +180,11 @@ impl CatalogView {
             has_changed
         });
         let has_new_map = catalog.epoch() > published.epoch();
-        let has_new_work =
-            catalog.epoch() == published.epoch() && !catalog.has_same_work(&published);
+        // The controller enables the authentication of a new cluster before it creates the groups.
+        let has_first_accounts = catalog.groups().next().is_none()
+            && catalog.accounts().version() != published.accounts().version();
+        let has_new_work = catalog.epoch() == published.epoch()
+            && (has_first_accounts || !catalog.has_same_work(&published));
         if !has_new_map && !has_new_work {
             return;
         }
