@@ -112,7 +112,7 @@ fn ignored_files_are_neither_published_nor_pruned() {
     );
 
     std::os::unix::fs::symlink(".env", dir.join("link")).expect("a link");
-    push(&cluster, dir, "app").fails(2, &["git ignores the link's target"]);
+    push(&cluster, dir, "app").assert_stderr(2, &["git ignores the link's target"]);
     let mut without_git = process::command(&format!("config push {} app", dir.display()));
     without_git
         .env("PATH", top)

@@ -120,14 +120,14 @@ fn tls_options_never_permit_plaintext() {
     });
     let options = format!("--cacert {ca} --user ann:secret");
     let bench = format!("bench put {BENCH} {options}");
-    for args in [&format!("kv get /a {options}"), &bench] {
-        run_at(&format!("http://{address}"), args).fails(2, &["require https"]);
+    for (args, code) in [(&format!("kv get /a {options}"), 2), (&bench, 1)] {
+        run_at(&format!("http://{address}"), args).fails(code, &["require https"]);
         run_at(&address.to_string(), args).assert_stderr(1, &[]);
     }
     let import = format!("import etcd --from http://{address} --from-cacert {ca}");
     run_at(&address.to_string(), &import).fails(2, &["require https"]);
     let zookeeper = format!("bench put --target zookeeper --cacert {ca}");
-    run_at(&address.to_string(), &zookeeper).fails(2, &["does not support TLS"]);
+    run_at(&address.to_string(), &zookeeper).fails(1, &["does not support TLS"]);
     // A TLS handshake begins with this byte.
     let first_bytes = Vec::from_iter(first_bytes.try_iter());
     assert!(
