@@ -364,6 +364,12 @@ impl Accessor {
                 let is_new = self.shared.auth_cache.refresh(deadline).await;
                 let reason = match self.judge(&auth_action) {
                     Some(Ok(())) => return Ok(()),
+                    // Authentication requires this user, so only a cluster that is being created lacks it.
+                    Some(Err(Denial::UnknownCommonName(name))) if name == caucus_accounts::ROOT => {
+                        let why =
+                            "the cluster is not created yet: it waits for all of its initial nodes";
+                        Reason::Unavailable(why.to_owned())
+                    }
                     Some(Err(denial)) => {
                         self.log_denial(self.principal().name(), &denial);
                         Reason::Denied(denial)

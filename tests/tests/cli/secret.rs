@@ -4,9 +4,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use caucus_tests::ports::free_base;
-use caucus_tests::process::{ChildProcess, Finished, command, finish, wrapped_command};
+use caucus_tests::process::{ChildProcess, Finished, command, finish, run_at, wrapped_command};
+use caucus_tests::wait::wait_until;
+use caucus_tests::{DevCluster, Options};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -25,8 +28,8 @@ impl Operator {
         }
     }
 
-    /// Starts a cluster in which node N reads the copy `N.secret`.
-    fn with_cluster(count: u16) -> Operator {
+    /// Runs `caucus init`, and starts the first nodes. Node N reads the copy `N.secret`.
+    fn with_nodes(started: u16, count: u16) -> Operator {
         let mut operator = Operator::new();
         let base = free_base(count.into());
         let addresses =
@@ -34,7 +37,7 @@ impl Operator {
         operator
             .run(&format!("init {}", addresses.join(",")))
             .succeeds();
-        for node in 1..=count {
+        for node in 1..=started {
             operator.deliver(node);
             let line = format!(
                 "server --secret {node}.secret --data-dir data-{node} --set node.id={node}"
@@ -48,8 +51,13 @@ impl Operator {
             operator.nodes.push(process);
         }
         operator
-            .run("secret status --wait --wait-for-cluster")
-            .succeeds();
+    }
+
+    fn with_cluster(count: u16) -> Operator {
+        let operator = Operator::with_nodes(count, count);
+        wait_until("the cluster is ready", Duration::from_secs(60), || {
+            operator.run("ready").code == Some(0)
+        });
         operator
     }
 
@@ -188,6 +196,22 @@ fn the_secret_acts_as_root_unless_other_credentials_are_given() {
 }
 
 #[test]
+fn root_learns_that_the_cluster_waits_for_a_node() {
+    let operator = Operator::with_nodes(1, 2);
+    wait_until(
+        "the node explains the wait",
+        Duration::from_secs(60),
+        || {
+            let finished = operator.run("user list --timeout 1s");
+            assert!(!finished.stderr.contains("is not a user"), "{finished:?}");
+            finished
+                .stderr
+                .contains("waits for all of its initial nodes")
+        },
+    );
+}
+
+#[test]
 fn credentials_can_be_requested_again() {
     let operator = Operator::with_cluster(1);
     operator.run("credentials app").fails(2, &["no permission"]);
@@ -292,4 +316,42 @@ fn a_rotation_finishes_only_when_every_node_has_the_new_file() {
     operator
         .run_with("old", "kv get /app/a --timeout 1s")
         .assert_stderr(1, &["certificate"]);
+}
+
+#[test]
+fn a_standby_or_a_restore_of_an_open_cluster_stays_closed() {
+    let open = DevCluster::start(Options::nodes(1));
+    let source = open.endpoints();
+    let (standby, restored) = (Operator::with_cluster(1), Operator::with_cluster(1));
+    let backups = restored.path("backups");
+    for line in [
+        "kv put /app/a 1",
+        "user set root --roles root --new-password planted",
+        &format!("backup create {}", backups.display()),
+    ] {
+        run_at(&source, line).succeeds();
+    }
+    for operator in [&standby, &restored] {
+        operator
+            .run("credentials app --readwrite /app/ --dir app")
+            .succeeds();
+    }
+    let assert_closed = |operator: &Operator| {
+        assert_eq!(
+            operator.run_with("app", "kv get /app/a").succeeds().trim(),
+            "1"
+        );
+        operator.run("auth disable").fails(1, &["security.open"]);
+        let planted = operator.run_with("app", "user list --user root:planted");
+        planted.fails(1, &["not_signed_in"]);
+    };
+    restored.run("restore backups").succeeds();
+    assert_closed(&restored);
+
+    standby
+        .run(&format!("follow caucus --from {source} --wait"))
+        .succeeds();
+    assert_eq!(standby.run("auth status -o json").json()["enabled"], true);
+    standby.run("follow promote").succeeds();
+    assert_closed(&standby);
 }
