@@ -352,6 +352,6 @@ fn a_standby_or_a_restore_of_an_open_cluster_stays_closed() {
         .run(&format!("follow caucus --from {source} --wait"))
         .succeeds();
     assert_eq!(standby.run("auth status -o json").json()["enabled"], true);
-    standby.run("follow promote").succeeds();
+    standby.run("follow promote --yes").succeeds();
     assert_closed(&standby);
 }
