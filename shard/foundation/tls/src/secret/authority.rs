@@ -44,7 +44,7 @@ impl Authority {
     }
 
     fn create(port: &str, previous: Option<&Authority>) -> Result<Authority, Error> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         // Verifiers find an issuer by its name, so each CA needs another one.
         let name = format!("Caucus {port} CA {}", fingerprint(&key));
         let mut params = params(&name, &[], CA_VALIDITY)?;
@@ -106,7 +106,7 @@ impl Authority {
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages.to_vec();
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let leaf = params.signed_by(&key, &self.issuer()?)?.pem();
         Ok(PemCredentials {
             chain: leaf + self.cross_certificate.as_deref().unwrap_or_default(),
@@ -118,6 +118,11 @@ impl Authority {
         let key = KeyPair::from_pem(&self.key)?;
         Ok(Issuer::from_ca_cert_pem(&self.certificate, key)?)
     }
+}
+
+/// Every TLS client supports P-256, and its handshakes cost less than those of the library's default.
+fn generate_key() -> Result<KeyPair, Error> {
+    Ok(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)
 }
 
 fn params(name: &str, hosts: &[String], validity: Duration) -> Result<CertificateParams, Error> {
