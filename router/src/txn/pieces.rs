@@ -109,16 +109,20 @@ impl Router {
                 let of_node = self.shared.large_deletions.clone().acquire_owned().await;
                 of_node.map(|of_node| (own, of_node))
             };
+            // An earlier request with the same key may have started.
+            let outcome = name.map_or(Outcome::NotApplied, |_| Outcome::Unknown);
             let Ok(Ok(permit)) = timeout_at(next(), permit).await else {
                 let why = format!(
                     "this node already runs {LARGE_DELETIONS_MAX} large deletions, or the user's share"
                 );
                 return Err(Error {
                     reason: Reason::Busy(why),
-                    // An earlier request with the same key may have started.
-                    outcome: name.map_or(Outcome::NotApplied, |_| Outcome::Unknown),
+                    outcome,
                 });
             };
+            // The task outlives the request, and with it the request's permission checks.
+            let confirmed = self.confirm_authorization(next()).await;
+            confirmed.map_err(|error| Error::unavailable(error, outcome))?;
             let progress = Arc::new(Notify::new());
             self.shared.metrics.large_deletions.increment(1.0);
             let (caller, mut response) = oneshot::channel();

@@ -13,7 +13,7 @@ use caucus_api::txn::TxnBuilder;
 use caucus_node::NodeSettings;
 use caucus_ring::Revision;
 use caucus_router::watch::{End, WatchSpec, WatchUpdate};
-use caucus_router::{Error, LeaseError, Reason};
+use caucus_router::{Error, LeaseError, Op, Reason};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
@@ -31,6 +31,8 @@ const MINUTE: u64 = 60_000;
 const SILENCE: u64 = 5000;
 /// The time for which a resumed host receives nothing.
 const HEAD_START: u64 = 20;
+/// The timeout of a request. It outlasts the retransmissions after a pause.
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Three nodes and a front.
 const HOSTS: HostId = 4;
 const FRONT: HostId = 3;
@@ -38,7 +40,7 @@ const FRONT: HostId = 3;
 const DIRECTORIES: usize = 12;
 
 fn deadline() -> Instant {
-    Instant::now() + Duration::from_secs(20)
+    Instant::now() + TIMEOUT
 }
 
 fn others(host: HostId) -> impl Iterator<Item = HostId> {
@@ -49,18 +51,25 @@ fn key(directory: usize, name: &str) -> Bytes {
     format!("/app/{directory}/{name}").into()
 }
 
-async fn write(client: &Accessor, key: Bytes, value: &str) -> Result<(), Error> {
-    let write = Write {
+fn put_of(key: Bytes) -> Write {
+    Write {
         key,
-        action: Some(WriteAction::Put(put(value))),
+        action: Some(WriteAction::Put(put(""))),
         ..Write::default()
-    };
-    client.write(write, None, deadline()).await.map(drop)
+    }
+}
+
+async fn write(client: &Accessor, key: Bytes) -> Result<(), Error> {
+    client.write(put_of(key), None, deadline()).await.map(drop)
+}
+
+async fn batch(client: &Accessor, op: Op) -> Result<(), Error> {
+    client.batch(vec![op], deadline()).await.remove(0).map(drop)
 }
 
 /// Writes a key of every directory in one transaction.
-async fn write_all(client: &Accessor, name: &str, value: &str) -> Result<(), Error> {
-    let add = |txn: TxnBuilder, directory| txn.put(&key(directory, name), put(value));
+async fn write_all(client: &Accessor, name: &str) -> Result<(), Error> {
+    let add = |txn: TxnBuilder, directory| txn.put(&key(directory, name), put(""));
     let txn = (0..DIRECTORIES).fold(TxnBuilder::new(), add);
     client.execute(txn, None, deadline()).await.map(drop)
 }
@@ -81,14 +90,16 @@ fn store_error(error: LeaseError) -> Error {
 /// The name of a request, and its result.
 type NamedResult = (&'static str, Result<(), Error>);
 
-/// Sends a put to every directory, a transaction across groups, and the revocations of leases.
+/// Sends a put to every directory, a transaction across groups, a batch, and the revocations of leases.
 async fn try_writes(client: Accessor, leases: Vec<u64>) -> Vec<NamedResult> {
     let client = &client;
     let mut requests: Vec<(_, BoxFuture<'_, _>)> = Vec::new();
     for directory in 0..DIRECTORIES {
-        requests.push(("put", write(client, key(directory, "stale"), "").boxed()));
+        requests.push(("put", write(client, key(directory, "stale")).boxed()));
     }
-    requests.push(("txn", write_all(client, "stale", "").boxed()));
+    requests.push(("txn", write_all(client, "stale").boxed()));
+    let op = Op::Write(put_of(key(0, "stale")));
+    requests.push(("batched put", batch(client, op).boxed()));
     for lease in leases {
         let revoke = client.revoke(lease, deadline());
         let revoke = revoke.map(|revoked| revoked.map(drop).map_err(store_error));
@@ -102,13 +113,15 @@ async fn try_writes(client: Accessor, leases: Vec<u64>) -> Vec<NamedResult> {
 async fn try_reads(client: Accessor) -> Vec<NamedResult> {
     let key = key(0, "secret");
     let txn = TxnBuilder::new().read(&key);
-    let (get, global, history, txn) = tokio::join!(
+    let (batched, get, global, history, txn) = tokio::join!(
+        batch(&client, Op::Get { key: key.clone() }),
         client.get(key.clone(), false, Revision(0), deadline()),
         client.get_global(key.clone(), false, deadline()),
         client.history(key.clone(), u64::MAX, 10, deadline()),
         client.execute(txn, None, deadline()),
     );
     vec![
+        ("batched get", batched),
         ("get", get.map(drop)),
         ("global get", global.map(drop)),
         ("history", history.map(drop)),
@@ -176,6 +189,7 @@ impl RevocationCase {
         for id in 0..HOSTS {
             let mut settings: NodeSettings = settings(&plan, id);
             settings.roles.placement = id < voters;
+            settings.router.timeout = TIMEOUT;
             settings.bootstrap.replication = replication;
             let program = Arc::new(|_: &ProcessHandles| ());
             world.hosts[id] = Host::new(id, world.wire.clone(), settings, program, (1, 1000, 1));
@@ -287,11 +301,8 @@ impl RevocationCase {
 
     fn write_secret(&mut self, host: HostId) {
         let system = self.system(host);
-        self.call(
-            host,
-            async move { write(&system, key(0, "secret"), "").await },
-        )
-        .unwrap();
+        self.call(host, async move { write(&system, key(0, "secret")).await })
+            .unwrap();
     }
 
     /// Grants enough leases for one in every group.
@@ -375,7 +386,7 @@ fn a_deleted_user_has_no_access_through_a_paused_node() {
             case.start(paused, try_administration(admin, renewed)),
         ];
         let allowed = case.start(paused, async move {
-            write_all(&bob, "own", "").await?;
+            write_all(&bob, "own").await?;
             version(&bob, key(0, "own")).await
         });
         case.resume(paused, other);
@@ -468,7 +479,7 @@ fn changes_of_accounts_neither_fail_nor_repeat_nor_stall_other_requests() {
             let (name, mut slowest) = (format!("host{host}"), Duration::ZERO);
             for round in 1..=ROUNDS {
                 let started = Instant::now();
-                write(&bob, key(host, &name), "").await.unwrap();
+                write(&bob, key(host, &name)).await.unwrap();
                 let txn = TxnBuilder::new().put(&key(host, &name), put(""));
                 let txn = txn.put(&key(HOSTS + host, &name), put(""));
                 bob.execute(txn, None, deadline()).await.unwrap();
