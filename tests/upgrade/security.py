@@ -119,10 +119,10 @@ def become_secure(deployment: Deployment, anonymous: Load) -> None:
         with deployment.stopped(machine):
             machine.environment["CAUCUS_SECURITY_ANONYMOUS_NETWORKS"] = OPERATOR_ALIAS
     deployment.use_context("https", "--secret cluster.secret")
-    site.caucus("user set root --roles root")
     site.caucus("credentials app --readwrite /app/ --dir app")
     deployment.add_load("certificate", Client.with_certificate(site.home / "app"))
     deployment.end_load(anonymous)
+    site.caucus("user set root --roles root")
     site.caucus("auth enable")
     for machine in deployment.machines:
         with deployment.stopped(machine):

@@ -1,6 +1,6 @@
 """The machines of the manual, 10.0.0.1 and up, on a private network. The run's own namespace is the operator's machine.
 
-Each machine has a network namespace, and its own /etc and /var/lib. The host needs `ip`, and must permit user namespaces.
+Each machine has a network namespace, and its own /etc and /var. The host needs `ip`, and must permit user namespaces.
 """
 
 import contextlib
@@ -24,7 +24,7 @@ SERVER = ("server", "--config", "/etc/caucus/caucus.toml")
 COMMAND_TIMEOUT_S = 120
 # The exit code of an error that requires the operator's action.
 SETUP = 2
-MOUNT = 'mount --bind "$0/var/lib" /var/lib && mount --bind "$0/etc" /etc && exec "$@"'
+MOUNT = 'mount --bind "$0/var" /var && mount --bind "$0/etc" /etc && exec "$@"'
 
 
 def isolate() -> None:
@@ -57,11 +57,11 @@ class Machine:
         self.name, self.address = f"machine-{number}", f"10.0.0.{number}"
         self.root, self.log = directory / self.name, directory / f"{self.name}.log"
         self.etc, self.data = self.root / "etc/caucus", self.root / "var/lib/caucus"
-        # The variables of /etc/caucus/environment.
-        self.environment: dict[str, str] = {}
+        # The variables of the unit and of /etc/caucus/environment.
+        self.environment = {"CACHE_DIRECTORY": "/var/cache/caucus"}
         self.process: subprocess.Popen[bytes] | None = None
-        self.etc.mkdir(parents=True)
-        self.data.mkdir(parents=True)
+        for folder in (self.etc, self.data, self.root / "var/cache/caucus"):
+            folder.mkdir(parents=True)
         shutil.copy(programs.ROOT / "deploy/systemd/caucus.toml", self.etc)
         shutil.copy("/etc/ld.so.cache", self.etc.parent)
         self.holder = subprocess.Popen(["unshare", "--net", "sleep", "infinity"],

@@ -8,7 +8,6 @@ import argparse
 import json
 import pathlib
 import re
-import time
 
 from lib.pyharness import cli
 from lib.pyharness.machine import note
@@ -24,7 +23,6 @@ CREDENTIALS = "credentials kube --readwrite /registry/ --readwrite compact_rev_k
 COMPACTION_INTERVAL_S = 2
 DENIAL = re.compile(r"^.*(permission denied|user name is empty|Unauthenticated).*", re.MULTILINE)
 TIMEOUT_S = 60
-RELOAD_S = 3
 
 
 class SecureApiServer(ApiServer[Site]):
@@ -46,7 +44,7 @@ def run(options: argparse.Namespace) -> int:
     release = kube_release.select(options)
     isolate()
     with cli.scratch(options) as directory, Site(directory, options.caucus, NODES) as site:
-        start_cluster(site, site.machines)
+        start_cluster(site)
         site.endpoints = [f"{machine.address}:{CLIENT_PORT}" for machine in site.machines]
         site.caucus(f"{CREDENTIALS} --dir kube")
         server = SecureApiServer(release, site, 2, COMPACTION_INTERVAL_S)
@@ -63,13 +61,13 @@ def run(options: argparse.Namespace) -> int:
                 server.create("third")
                 events = [json.loads(watch.readline())["object"]["metadata"]["name"] for _ in range(2)]
                 expect("the watch's events", events, ["second", "third"])
-        site.caucus(f"{CREDENTIALS} --dir renewed")
+        site.caucus("credentials kube --dir renewed")
         server.use(site.home / "renewed")
         with server:
             site.caucus("secret finish")
             for machine in site.machines:
                 site.copy("cluster.secret", machine)
-            time.sleep(RELOAD_S)
+            site.caucus("secret status --wait")
             server.create("fourth")
             expect("the ConfigMaps", server.names(), ["first", "fourth", "second", "third"])
         if denial := DENIAL.search(server.log.read_text()):

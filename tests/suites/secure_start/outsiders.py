@@ -11,8 +11,8 @@ from lib.pyharness.system import Failed, await_condition, tail
 from suites.secure_start.clients import Client
 
 REFUSED_WITHIN_S = 60
-# A warning or an error about a seed that accepts connections.
-REFUSAL = re.compile(r"(WARN|ERROR|error:)(?!.*Connection refused).*10\.0\.0\.[123]:7401")
+# An error about a seed that is running.
+REFUSAL = re.compile(r"^(?!.*Connection refused)(?=.*error=).*10\.0\.0\.[123]:7401", re.MULTILINE)
 
 
 def join(machine: Machine, seeds: list[Machine]) -> list[str]:
@@ -21,7 +21,7 @@ def join(machine: Machine, seeds: list[Machine]) -> list[str]:
 
 
 def join_without_file(site: Site, machine: Machine, seeds: list[Machine]) -> None:
-    machine.environment = {"CAUCUS_SECURITY_OPEN": "clients,peers"}
+    machine.environment |= {"CAUCUS_SECURITY_OPEN": "clients,peers"}
     site.launch(machine, join(machine, seeds))
 
 
@@ -38,7 +38,7 @@ def join_as_application(site: Site, machine: Machine, seeds: list[Machine], cred
     secret = tomllib.loads((site.home / "cluster.secret").read_text())
     shutil.copytree(site.home / credentials, machine.etc, dirs_exist_ok=True)
     (machine.etc / "peer-ca.crt").write_text(secret["peer_ca"]["certificate"])
-    machine.environment = {
+    machine.environment |= {
         "CAUCUS_SECURITY_OPEN": "clients", "CAUCUS_TLS_PEERS": "only", "CAUCUS_TLS_PEER_CA": "/etc/caucus/peer-ca.crt",
         "CAUCUS_TLS_PEER_CERT": "/etc/caucus/client.crt", "CAUCUS_TLS_PEER_KEY": "/etc/caucus/client.key"}
     site.launch(machine, join(machine, seeds))

@@ -10,6 +10,7 @@ from lib.pyharness.system import REQUEST_ERRORS, Failed, await_condition
 from suites.secure_start.clients import Client, Connection, Load
 
 RELOADED_WITHIN_S = 30
+RENEWAL = "credentials app --dir renewed"
 READ = "GET /v1/kv?prefix=/app/"
 
 
@@ -59,21 +60,22 @@ def distribute_new_cas(site: Site, machines: list[Machine], loads: list[Load]) -
             load.await_progress()
 
 
-def rotate(site: Site, machines: list[Machine], old: Client, role: str) -> None:
+def rotate(site: Site, machines: list[Machine], old: Client) -> None:
     shutil.copy(site.home / "cluster.secret", site.home / "old.secret")
     with contextlib.ExitStack() as stack:
         old_load = stack.enter_context(Load("old-credentials", old, machines))
         old_load.await_progress()
         site.caucus("secret rotate")
         distribute_new_cas(site, machines[:-1], [old_load])
-        if machines[-1].address not in (error := expect_failure(site, "secret finish", "a node lacks the new file")):
-            raise Failed(f"`secret finish` does not name the node that lacks the new file: {error}")
+        for premature in (RENEWAL, "secret finish"):
+            if machines[-1].address not in (error := expect_failure(site, premature, "a node lacks the new file")):
+                raise Failed(f"`caucus {premature}` does not name the node that lacks the new file: {error}")
+        distribute_new_cas(site, machines[-1:], [old_load])
+        site.caucus("secret status --wait")
 
-        # The new credentials also work on the node that still has the old file.
-        site.caucus(f"credentials app {role} --dir renewed")
+        site.caucus(RENEWAL)
         new_load = stack.enter_context(Load("new-credentials", Client.with_certificate(site.home / "renewed"), machines))
         new_load.await_progress()
-        distribute_new_cas(site, machines[-1:], [old_load, new_load])
         site.caucus("user list --secret old.secret")
 
         site.caucus("secret finish")
@@ -93,5 +95,6 @@ def rotate(site: Site, machines: list[Machine], old: Client, role: str) -> None:
                 raise Failed(f"{machine.name} accepts the old certificate after the rotation")
             new_load.await_progress()
         expect_failure(site, "user list --secret old.secret --timeout 1s", "the rotation is finished")
+        site.caucus("secret status --wait")
         site.caucus("cluster status --wait")
         print(new_load.finish(), flush=True)

@@ -4,6 +4,7 @@ import json
 import shutil
 import signal
 
+from lib.pyharness import manual
 from lib.pyharness.machine import note
 from lib.pyharness.site import ZOOKEEPER_PORT, Machine, Site
 from lib.pyharness.system import Failed
@@ -14,17 +15,26 @@ from suites.secure_start.rotation import rotate
 
 # Three initial nodes, one that joins, and three outsiders.
 MACHINES = 7
-ROLE = "--readwrite /app/"
+COMMANDS_MAX = 7
 
 
-def start_cluster(site: Site, machines: list[Machine]) -> None:
-    """Runs the manual's commands: one `init`, and a copy and a start for each machine."""
-    site.caucus("init " + " ".join(machine.address for machine in machines))
-    for machine in machines:
-        site.copy("cluster.secret", machine)
-    for machine in machines:
-        site.launch(machine)
-    site.await_ready(*machines)
+def start_cluster(site: Site) -> None:
+    """Runs the manual's commands, which must create a cluster on the first three machines."""
+    commands = manual.block("docs/operate/deployment.md", "Package").splitlines()
+    if len(commands) > COMMANDS_MAX:
+        raise Failed(f"the manual needs {len(commands)} commands to start a cluster")
+    hosts = {f"root@{machine.address}": machine for machine in site.machines}
+    for command in commands:
+        match command.split():
+            case ["caucus", *arguments]:
+                site.caucus(" ".join(arguments))
+            case ["scp", name, target] if target.endswith(":/etc/caucus/"):
+                site.copy(name, hosts[target.partition(":")[0]])
+            case ["ssh", host, "systemctl", "enable", "--now", "--no-block", "caucus"]:
+                site.launch(hosts[host])
+            case _:
+                raise Failed(f"the test cannot run the manual's command `{command}`")
+    site.await_ready(*site.machines[:3])
 
 
 def check_members(site: Site, machines: list[Machine]) -> None:
@@ -39,7 +49,7 @@ def start_under_probes(site: Site) -> None:
     outsiders.join_without_file(site, without_file, initial)
     outsiders.join_with_other_file(site, other_file, initial)
     with Probing([*((machine, CLIENT_PROBES) for machine in initial), (initial[2], ZOOKEEPER_PROBES)]) as probing:
-        start_cluster(site, initial)
+        start_cluster(site)
         probing.finish()
     for machine in (without_file, other_file):
         outsiders.await_refusal(site, machine)
@@ -51,7 +61,7 @@ def start_under_probes(site: Site) -> None:
 
 def add_application(site: Site) -> Client:
     initial, outsider = site.machines[:3], site.machines[-1]
-    site.caucus(f"credentials app {ROLE} --dir app")
+    site.caucus("credentials app --readwrite /app/ --dir app")
     outsiders.join_as_application(site, outsider, initial, "app")
     application = Client.with_certificate(site.home / "app")
     for machine in initial:
@@ -116,7 +126,7 @@ def run_steps(site: Site) -> None:
     note("an application has access to its keys, and to nothing else")
     join_fourth_node(site)
     note("a fourth node has joined")
-    rotate(site, site.machines[:4], application, ROLE)
+    rotate(site, site.machines[:4], application)
     note("the secret is rotated, and the old credentials have lost their connections")
     check_probes(site)
     lose_directories(site)

@@ -161,6 +161,8 @@ fn production_configuration_is_valid() {
     let examples = blocks(&checklist, "toml");
     assert_eq!(examples.len(), 1, "expected one complete configuration");
     let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut init = process::command("init 127.0.0.1 --no-context");
+    process::finish(init.current_dir(directory.path())).succeeds();
     let file = directory.path().join("caucus.toml");
     std::fs::write(&file, examples[0]).expect("the directory is writable");
     let file = file.to_str().expect("the path is valid UTF-8");
