@@ -38,6 +38,11 @@ pub struct Args {
     #[arg(long, default_value = "24h", value_name = "DURATION", value_parser = times::positive)]
     create_within: Duration,
 
+    /// Take the client CA from another cluster's secret file, so that its applications and its `root` can use this cluster
+    /// too. A standby needs that.
+    #[arg(long, value_name = "FILE", value_parser = tls_file())]
+    client_ca_of: Option<PathBuf>,
+
     /// The name of the context to save and select. A number is appended if another cluster has that name.
     #[arg(long, default_value = "caucus", value_name = "NAME", value_parser = context::valid_name)]
     context: String,
@@ -103,6 +108,9 @@ impl NewFile {
 pub fn run(args: &Args) -> Result<(), Fatal> {
     let addresses = InitialAddresses::parse(&args.nodes).map_err(Fatal::setup)?;
     let mut secret = Secret::generate().map_err(Fatal::failed)?;
+    if let Some(other) = &args.client_ca_of {
+        secret.share_client_ca(&Secret::read(other).map_err(Fatal::setup)?);
+    }
     secret.nodes = addresses.nodes();
     secret.create_before = deadline(unix_ms(), args.create_within).map_err(Fatal::setup)?;
     if !args.destination.write(&secret)? {

@@ -1,8 +1,9 @@
 //! `caucus secret`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use caucus_cli::endpoints::tls_file;
 use caucus_cli::fatal::Fatal;
 use caucus_cli::notice;
 use caucus_cli::output::{OutputFormat, print_bytes};
@@ -33,7 +34,14 @@ A rotation needs no restart:
   caucus credentials NAME       for each application
   caucus secret finish          then copy the file to every node again
   caucus secret status --wait")]
-    Rotate(SecretSource),
+    Rotate {
+        /// Take the new client CA from the rotating secret file of a cluster that shares the current one.
+        #[arg(long, value_name = "FILE", value_parser = tls_file())]
+        client_ca_of: Option<PathBuf>,
+        /// The secret file.
+        #[command(flatten)]
+        source: SecretSource,
+    },
     /// Remove the previous CAs from the secret file, once every node has the new ones.
     Finish {
         /// Skip the check of the nodes. A node without the new CAs loses its cluster until it receives the file.
@@ -62,7 +70,10 @@ pub fn run(command: Command) -> Result<(), Fatal> {
     match command {
         Command::Create(destination) => create(&destination),
         Command::Ca(source) => print_bytes(read(&source.file()?)?.client_ca().as_bytes()),
-        Command::Rotate(source) => rotate(&source.file()?),
+        Command::Rotate {
+            client_ca_of,
+            source,
+        } => rotate(&source.file()?, client_ca_of.as_deref()),
         Command::Finish { force, connection } => {
             block_on_main_thread(finish(connection.resolve()?, force))
         }
@@ -98,7 +109,7 @@ fn update(file: &Path, change: impl FnOnce(&mut Secret) -> Result<(), Fatal>) ->
     StagedFile::replace_all([staged.map_err(|error| file_error(file, error))?])
 }
 
-fn rotate(file: &Path) -> Result<(), Fatal> {
+fn rotate(file: &Path, client_ca_of: Option<&Path>) -> Result<(), Fatal> {
     update(file, |secret| {
         if secret.is_rotating() {
             return Err(file_error(
@@ -106,7 +117,17 @@ fn rotate(file: &Path) -> Result<(), Fatal> {
                 "a rotation is in progress; `caucus secret status` shows it, and `caucus secret finish` ends it",
             ));
         }
-        secret.start_rotation().map_err(Fatal::failed)
+        let other = client_ca_of.map(read).transpose()?;
+        if other.as_ref().is_some_and(|other| !other.succeeds(secret)) {
+            return Err(Fatal::setup(
+                "--client-ca-of: that file is not in a rotation from this file's client CA; run `caucus secret rotate` on it first",
+            ));
+        }
+        secret.start_rotation().map_err(Fatal::failed)?;
+        if let Some(other) = &other {
+            secret.share_client_ca(other);
+        }
+        Ok(())
     })?;
     let text = format!(
         "{} now has new CAs. Old credentials are still valid. Next:\n  \

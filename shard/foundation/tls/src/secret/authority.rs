@@ -74,6 +74,10 @@ impl Authority {
         self.previous_certificate.is_some()
     }
 
+    pub(super) fn succeeds(&self, other: &Authority) -> bool {
+        self.previous_certificate.as_ref() == Some(&other.certificate)
+    }
+
     pub(super) fn forget_predecessor(&mut self) {
         (self.previous_certificate, self.cross_certificate) = (None, None);
     }

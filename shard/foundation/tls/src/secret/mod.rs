@@ -157,6 +157,16 @@ impl Secret {
         Ok(())
     }
 
+    /// Takes the client CA of another cluster, so that the same applications can use both. The peer CA stays separate.
+    pub fn share_client_ca(&mut self, other: &Secret) {
+        self.client_ca = other.client_ca.clone();
+    }
+
+    /// Whether this secret's rotation has replaced the current client CA of `other`.
+    pub fn succeeds(&self, other: &Secret) -> bool {
+        self.client_ca.succeeds(&other.client_ca)
+    }
+
     /// Removes the previous CAs. Holders of this file and of the one that started the rotation accept each other.
     pub fn finish_rotation(&mut self) {
         self.client_ca.forget_predecessor();

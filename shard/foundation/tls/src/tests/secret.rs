@@ -127,6 +127,27 @@ async fn only_adjacent_steps_of_a_rotation_accept_each_other() {
 }
 
 #[tokio::test]
+async fn clusters_with_one_client_ca_share_applications_but_no_nodes() {
+    let [primary, rotating, _] = rotation();
+    let mut standby = Secret::generate().unwrap();
+    assert!(!rotating.succeeds(&standby));
+    standby.share_client_ca(&primary);
+    assert!(rotating.succeeds(&standby) && !primary.succeeds(&standby));
+    let (primary, standby) = (SecretFile::new(&primary), SecretFile::new(&standby));
+    let (clients, peers) = (standby.server(server()), standby.server(peer()));
+    assert!(
+        connect_pair(&clients, primary.application(), HOST)
+            .await
+            .is_ok()
+    );
+    assert!(
+        connect_pair(&peers, primary.client(peer()), HOST)
+            .await
+            .is_err()
+    );
+}
+
+#[tokio::test]
 async fn only_nodes_reach_the_peer_port() {
     let file = SecretFile::new(&Secret::generate().unwrap());
     let port = file.server(peer());
