@@ -120,7 +120,7 @@ nodeAffinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# An existing ServiceAccount, for example one with an identity for S3.
+# An existing ServiceAccount, for example one with an identity for S3. Two Jobs have their own, so they need `image.pullSecrets`.
 serviceAccountName: ""
 podAnnotations: {}
 podLabels: {}

@@ -296,8 +296,9 @@ class Kubelet:
 
     def synchronize(self) -> None:
         for certificate in self.api.request(f"/apis/cert-manager.io/v1/namespaces/{self.namespace}/certificates")["items"]:
-            if not (self.directory / certificate["spec"]["secretName"]).exists():
-                self.issue(certificate["spec"]["secretName"], certificate["spec"]["dnsNames"])
+            spec = certificate["spec"]
+            if not (self.directory / spec["secretName"]).exists():
+                self.issue(spec["secretName"], [spec["commonName"], *spec["dnsNames"]])
         pods, new = {}, []
         for manifest in self.get("pods")["items"]:
             metadata = manifest["metadata"]

@@ -128,6 +128,7 @@ def securing(release: Release) -> None:
     release.upgrade("--set", OPEN)
     release.settle("second upgrade", 3)
     release.issue_credentials()
+    release.command("user", "set", "root", "--roles", "root")
     release.command("auth", "enable")
     release.upgrade("--set-json", "security.open=[]")
     release.settle("closing of both ports", 3)

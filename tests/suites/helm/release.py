@@ -20,7 +20,6 @@ from lib.pyharness.system import REQUEST_ERRORS, Failed
 from suites.helm.kubelet import Kubelet, Pod
 
 CHART = programs.ROOT / "deploy/helm/caucus"
-SECRET_FILE = "/run/caucus/cluster-secret/cluster.secret"
 TIMEOUT_S = 240
 WRITE_PAUSE_S = 0.05
 # An election takes about a second.
@@ -112,7 +111,7 @@ class Release:
 
     def require_closed(self) -> None:
         """No pod serves a caller without credentials, and every peer port requires TLS."""
-        authority = ssl.create_default_context(cadata=self.command("secret", "ca", "--file", SECRET_FILE))
+        authority = ssl.create_default_context(cadata=self.command("secret", "ca"))
         for pod in self.servers():
             for context, expected in ((None, "refused"), (authority, "401")):
                 try:
