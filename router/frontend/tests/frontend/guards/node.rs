@@ -61,7 +61,7 @@ pub(super) struct GuardedNode {
     users: BTreeMap<String, Vec<Box<dyn Any>>>,
 }
 
-struct RefusingConnector;
+pub(super) struct RefusingConnector;
 
 impl Connector for RefusingConnector {
     fn connect(&self, _: &SourceOptions) -> Result<Arc<dyn Source>, SourceError> {

@@ -112,6 +112,10 @@ impl GuardTrials {
         if is_full {
             self.node.run("DELETE /v1/quotas?prefix=/").await?;
         }
+        // A protected znode would make the later backups and hashes fail.
+        if check == "acl" && !row.request.starts_with("zk ") {
+            self.node.run(&format!("zk delete /{name}")).await?;
+        }
         if check != "acl" && changes(&result).is_empty() {
             self.prepared = Some(last);
         }

@@ -7,6 +7,7 @@ use caucus_access::{AccessPolicy, Accessor, Peer};
 use caucus_api::shard::compare::Target;
 use caucus_api::shard::{Compare, Put};
 use caucus_api::txn::{TxnBuilder, below};
+use caucus_follow::{Follower, FollowerSlot};
 use caucus_router::{IdempotencyKey, Reason};
 use caucus_tls::Stream;
 use caucus_zookeeper_wire::{self as zk, Request};
@@ -15,7 +16,7 @@ use futures::future::pending;
 
 use super::clients::{self, ClientVerdict};
 use super::messages;
-use super::node::deadline;
+use super::node::{RefusingConnector, deadline};
 use super::table::fields;
 use crate::disconnects::node::InProcessNode;
 use crate::disconnects::{requests, socket, zookeeper};
@@ -119,7 +120,14 @@ impl TreeNode {
     async fn start(policy: AccessPolicy) -> TreeNode {
         let mut node = InProcessNode::start(&Default::default()).await;
         let (router, accounts) = (&node.serving().router, &node.serving().auth_cache);
+        let follower = Follower::new(
+            router.clone(),
+            accounts.clone(),
+            Arc::new(RefusingConnector),
+        );
         node.accessor = Accessor::with_policy(router.clone(), accounts.clone(), None, policy);
+        let slot = node.accessor.extension::<FollowerSlot>();
+        slot.0.get_or_init(|| follower);
         let mut this = TreeNode {
             http: requests::server(&node.accessor),
             zookeeper: caucus_zookeeper_server::Server::new(
