@@ -366,9 +366,7 @@ impl Accessor {
                     Some(Ok(())) => return Ok(()),
                     // Authentication requires this user, so only a cluster that is being created lacks it.
                     Some(Err(Denial::UnknownCommonName(name))) if name == caucus_accounts::ROOT => {
-                        let why =
-                            "the cluster is not created yet: it waits for all of its initial nodes";
-                        Reason::Unavailable(why.to_owned())
+                        Reason::Unavailable("the cluster is still being created".to_owned())
                     }
                     Some(Err(denial)) => {
                         self.log_denial(self.principal().name(), &denial);

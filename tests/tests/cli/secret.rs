@@ -28,8 +28,8 @@ impl Operator {
         }
     }
 
-    /// Runs `caucus init`, and starts the first nodes. Node N reads the copy `N.secret`.
-    fn with_nodes(started: u16, count: u16) -> Operator {
+    /// Runs `caucus init`, and starts the nodes. Node N reads the copy `N.secret`.
+    fn with_nodes(count: u16) -> Operator {
         let mut operator = Operator::new();
         let base = free_base(count.into());
         let addresses =
@@ -37,7 +37,7 @@ impl Operator {
         operator
             .run(&format!("init {}", addresses.join(",")))
             .succeeds();
-        for node in 1..=started {
+        for node in 1..=count {
             operator.deliver(node);
             let line = format!(
                 "server --secret {node}.secret --data-dir data-{node} --set node.id={node}"
@@ -54,7 +54,7 @@ impl Operator {
     }
 
     fn with_cluster(count: u16) -> Operator {
-        let operator = Operator::with_nodes(count, count);
+        let operator = Operator::with_nodes(count);
         wait_until("the cluster is ready", Duration::from_secs(60), || {
             operator.run("ready").code == Some(0)
         });
@@ -196,19 +196,13 @@ fn the_secret_acts_as_root_unless_other_credentials_are_given() {
 }
 
 #[test]
-fn root_learns_that_the_cluster_waits_for_a_node() {
-    let operator = Operator::with_nodes(1, 2);
-    wait_until(
-        "the node explains the wait",
-        Duration::from_secs(60),
-        || {
-            let finished = operator.run("user list --timeout 1s");
-            assert!(!finished.stderr.contains("is not a user"), "{finished:?}");
-            finished
-                .stderr
-                .contains("waits for all of its initial nodes")
-        },
-    );
+fn root_is_not_refused_while_the_cluster_is_created() {
+    let operator = Operator::with_nodes(1);
+    wait_until("root is admitted", Duration::from_secs(60), || {
+        let finished = operator.run("user list --wait-for-cluster");
+        assert!(!finished.stderr.contains("is not a user"), "{finished:?}");
+        finished.code == Some(0)
+    });
 }
 
 #[test]
