@@ -186,7 +186,8 @@ class Release:
         context = None
         if tls := pod.volumes.get("client-tls"):
             context = ssl.create_default_context(cafile=tls / "ca.crt")
-            context.load_cert_chain(tls / "tls.crt", tls / "tls.key")
+            if any(variable["name"] == "CAUCUS_TLS_CLIENT_CA" for variable in pod.container["env"]):
+                context.load_cert_chain(tls / "tls.crt", tls / "tls.key")
         elif files := self.credentials:
             context = ssl.create_default_context(cafile=files / "ca.crt")
             context.load_cert_chain(files / "client.crt", files / "client.key")

@@ -30,6 +30,10 @@ for line in "${commands[@]//'target/debug/'/}"; do
         await grep -q 'Ctrl-C stops the cluster' dev.log
         ;;
     deploy/local/test*) echo "(omitted: the package has no tests)" ;;
+    'caucus init'*)
+        echo "(omitted with the following commands, which need three machines; tests/suites/secure_start covers them)"
+        break
+        ;;
     'curl -N'*) eval "$line" >watch.log 2>&1 & ;;
     *) eval "$line" ;;
     esac
