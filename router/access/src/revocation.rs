@@ -64,21 +64,10 @@ impl Accessor {
         })
     }
 
-    /// Checks an admitted action again. A certificate that was admitted before authentication was enabled counts as its user.
+    /// Checks an admitted action again.
     #[inline]
     pub(crate) fn denial_of(&self, action: &AuthAction<'_>) -> Option<Denial> {
-        let denial = self.judge(action)?.err()?;
-        let Principal::Certified(name) = self.principal() else {
-            return Some(denial);
-        };
-        let user = Principal::User {
-            name: name.clone(),
-            credential: None,
-            permissions: None,
-        };
-        let known = self.shared.auth_cache.now();
-        user.judge(self.policy(), known.as_deref(), action, |_, _, _| false)?
-            .err()
+        self.judge(action)?.err()
     }
 
     /// Fails if the principal has lost the permission for a read whose result is about to be returned. The result's frames have
@@ -146,7 +135,12 @@ impl Accessor {
     /// Copies a request for later checks, unless [`ALL_KEYS`] can take its place.
     #[inline]
     pub(crate) fn copy_for_checks<T: Clone>(&self, request: &T) -> Option<Box<T>> {
-        (!self.may(ALL_KEYS)).then(|| Box::new(request.clone()))
+        // These principals keep the permissions of their roles when authentication is enabled during the request.
+        let keeps_roles = matches!(
+            self.principal(),
+            Principal::Provisional { .. } | Principal::AnonymousUser
+        );
+        (keeps_roles || !self.may(ALL_KEYS)).then(|| Box::new(request.clone()))
     }
 
     /// Call this before the transaction's first check.
