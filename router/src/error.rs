@@ -97,7 +97,7 @@ pub enum Denial {
         "the common name `{0}` of the client certificate is not a user: create that user, or sign in first"
     )]
     UnknownCommonName(String),
-    /// The token has expired, or its user was deleted or changed the password.
+    /// The token has expired, or its user was deleted or changed the password. The client libraries recognize the text.
     #[error("the token is invalid or has expired: sign in again")]
     BadToken,
     /// The user name or the password is wrong.

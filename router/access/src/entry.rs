@@ -92,10 +92,11 @@ pub(crate) enum PresentedCredentials {
 }
 
 impl Accessor {
-    /// Whether [`admit`](Self::admit) can return an accessor for the requests of a connection.
+    /// Whether [`admit`](Self::admit) can return an accessor for a request.
     #[inline]
-    pub fn identifies(&self, peer: &Peer) -> bool {
+    pub fn identifies(&self, headers: &HeaderMap, peer: &Peer) -> bool {
         self.identifies_clients()
+            || headers.contains_key(AUTHORIZATION)
             || peer.certificate.is_some()
             || self.policy().admits_anonymously(peer.address.ip())
     }
@@ -109,8 +110,20 @@ impl Accessor {
             return Some(self.acting_as(Principal::AnonymousUser, from));
         }
         if !self.is_auth_enabled() {
-            if let Some(name) = &peer.certificate {
-                return Some(self.acting_as(Principal::Certified(name.clone()), from));
+            let verified = if headers.contains_key(AUTHORIZATION) {
+                Box::pin(self.verify_unrequired(headers)).await
+            } else {
+                None
+            };
+            if let Some((name, credential)) =
+                verified.or_else(|| Some((peer.certificate.clone()?, None)))
+            {
+                let principal = Principal::Provisional {
+                    name,
+                    credential,
+                    admitted_at: Instant::now(),
+                };
+                return Some(self.acting_as(principal, from));
             }
             let caller = || self.acting_as(Principal::default(), from);
             return self.is_audited().then(caller);
@@ -127,6 +140,25 @@ impl Accessor {
         // Boxed, so that the future of a known client stays small.
         let cached_as = is_cached.then_some(shown);
         Some(self.admit_unknown(headers, peer, version, cached_as).await)
+    }
+
+    /// Checks a password while authentication is disabled. A name without an account costs no hash.
+    async fn verify_unrequired(
+        &self,
+        headers: &HeaderMap,
+    ) -> Option<(Arc<str>, Option<Credential>)> {
+        let (known, shown) = (self.shared.auth_cache.now().clone()?, shown(headers)?);
+        let PresentedCredentials::Password(name, _) = &shown else {
+            return None;
+        };
+        known.accounts().user(name)?;
+        let Principal::User {
+            name, credential, ..
+        } = self.authenticate(&known, &shown).await
+        else {
+            return None;
+        };
+        Some((name, credential))
     }
 
     /// Checks a client's credentials. The connection remembers a user under the header `cached_as`, if that is given.

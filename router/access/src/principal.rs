@@ -2,13 +2,18 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use caucus_accounts::{ANONYMOUS, Accounts, EffectivePermissions};
 use caucus_node_client::AuthSnapshot;
 use caucus_router::Denial;
+use tokio::time::Instant;
 
 use super::{AccessPolicy, AuthAction, Credential};
 use crate::limits::UserUsage;
+
+/// The time after which the stream of a [`Principal::Provisional`] must authenticate again. It covers an ordinary request.
+const PROVISIONAL_VALIDITY: Duration = Duration::from_secs(10);
 
 /// An identity. The default is anonymous.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,9 +26,13 @@ pub(crate) enum Principal {
     Anonymous(Denial),
     /// A client of an anonymous network that presents no credentials. It is unrelated to any account of that name.
     AnonymousUser,
-    /// A client with a verified certificate while authentication is disabled. Once that is enabled, the client must be
-    /// admitted again.
-    Certified(Arc<str>),
+    /// A client with a verified certificate or password while authentication is disabled. It owns nothing and has no limits,
+    /// so once authentication is enabled, it counts as its user only for the requests in flight.
+    Provisional {
+        name: Arc<str>,
+        credential: Option<Credential>,
+        admitted_at: Instant,
+    },
     /// An authenticated user.
     User {
         name: Arc<str>,
@@ -59,7 +68,7 @@ impl Principal {
             Principal::System
             | Principal::Restore(_)
             | Principal::Anonymous(_)
-            | Principal::Certified(_) => None,
+            | Principal::Provisional { .. } => None,
             Principal::AnonymousUser => Some(ANONYMOUS),
             Principal::User { name, .. } => Some(name),
         }
@@ -80,7 +89,14 @@ impl Principal {
                 return Some(Ok(()));
             }
             Principal::Anonymous(denial) => return Some(Err(denial.clone())),
-            Principal::Certified(_) => return Some(Err(Denial::NotSignedIn)),
+            Principal::Provisional { admitted_at, .. }
+                if admitted_at.elapsed() > PROVISIONAL_VALIDITY =>
+            {
+                return Some(Err(Denial::BadToken));
+            }
+            Principal::Provisional {
+                name, credential, ..
+            } => (name, *credential, &None),
             Principal::AnonymousUser => {
                 let is_granted = auth_action.is_granted(known?.anonymous_permissions());
                 let denial = || Denial::NoRight(auth_action.refusal_of_anonymous());

@@ -15,12 +15,10 @@ use caucus_api::shard::{Changes, Item, Record, Span, ZnodeAcl, ZnodeId};
 use caucus_api::znode::{self, TREES, permission};
 use caucus_ring::Revision;
 use caucus_router::{BatchOpResponse, Denial, Error, Listing, Op, Outcome, Page, Read, Reason};
-use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName};
 use tokio::time::Instant;
 
 pub(crate) use self::watch::EventFilter;
-use crate::entry::{PresentedCredentials, shown};
 use crate::{Accessor, AuthAction, Peer, Principal};
 
 /// The header with which a client asks for an error instead of a result that omits znodes.
@@ -35,8 +33,6 @@ const LOOKUP_KEYS_MAX: usize = 1000;
 pub(crate) struct AclOptions {
     /// The holder of the handle checks ACLs itself.
     is_exempt: bool,
-    /// The client has presented an administrator's credentials while authentication is disabled.
-    is_administrator: bool,
     /// A listing or a watch fails instead of omitting a znode.
     requires_all: bool,
 }
@@ -140,58 +136,38 @@ impl Accessor {
         self
     }
 
-    /// Whether [`apply_acl_options`](Self::apply_acl_options) can have an effect on a request.
-    #[inline]
-    pub fn has_acl_options(&self, headers: &HeaderMap, peer: &Peer) -> bool {
-        let has_credentials = peer.certificate.is_some() || headers.contains_key(AUTHORIZATION);
-        headers.contains_key(&COMPLETE) || (has_credentials && !self.is_auth_enabled())
-    }
-
     /// Applies what a request says about ACLs to the handle that [`admit`](Self::admit) has returned for it.
-    pub async fn apply_acl_options(
+    #[inline]
+    pub fn apply_acl_options(
         &self,
         admitted: &mut Option<Accessor>,
         headers: &HeaderMap,
         peer: &Peer,
     ) {
-        let requires_all = headers.get(&COMPLETE).is_some_and(|value| value != "false");
-        let is_administrator =
-            !self.is_auth_enabled() && self.proves_administrator(headers, peer).await;
-        if requires_all || is_administrator {
-            let client = admitted.take();
-            let client =
-                client.unwrap_or_else(|| self.acting_as(Principal::default(), Some(peer.address)));
-            *admitted = Some(client.with_acl_options(|options| {
-                options.requires_all = requires_all;
-                options.is_administrator = is_administrator;
-            }));
+        if headers.get(&COMPLETE).is_some_and(|value| value != "false") {
+            let anonymous = || self.acting_as(Principal::default(), Some(peer.address));
+            *admitted = Some(
+                admitted
+                    .take()
+                    .unwrap_or_else(anonymous)
+                    .requiring_all_znodes(),
+            );
         }
     }
 
-    /// Checks credentials while authentication is disabled. Only an administrator's password is hashed, so the unused
-    /// credentials of other clients cost nothing.
-    async fn proves_administrator(&self, headers: &HeaderMap, peer: &Peer) -> bool {
-        let Some(known) = self.shared.auth_cache.now().clone() else {
+    /// Whether the client has presented an administrator's credentials while authentication was disabled.
+    fn is_provisional_administrator(&self) -> bool {
+        let Principal::Provisional {
+            name, credential, ..
+        } = self.principal()
+        else {
             return false;
         };
-        let is_admin = |name: &str| {
-            let permissions = known.permissions_of(name);
-            permissions.is_some_and(|permissions| permissions.has(ClusterPrivilege::Admin))
-        };
+        let known = self.shared.auth_cache.now();
+        let permissions = known.as_ref().and_then(|known| known.permissions_of(name));
         // The certificate of the secret file is valid before the user `root` exists.
-        let certified = peer.certificate.as_deref();
-        if certified.is_some_and(|name| name == ROOT || is_admin(name)) {
-            return true;
-        }
-        let Some(credentials) = shown(headers) else {
-            return false;
-        };
-        matches!(&credentials, PresentedCredentials::Password(name, _) if is_admin(name))
-            && self
-                .authenticate(&known, &credentials)
-                .await
-                .name()
-                .is_some()
+        credential.is_none() && &**name == ROOT
+            || permissions.is_some_and(|permissions| permissions.has(ClusterPrivilege::Admin))
     }
 
     /// Whether no ACL restricts the principal.
@@ -201,7 +177,7 @@ impl Accessor {
             return true;
         }
         if !self.is_auth_enabled() {
-            return options.is_administrator;
+            return self.is_provisional_administrator();
         }
         let admin = AuthAction::ClusterPrivilege(ClusterPrivilege::Admin);
         !self.is_anonymous() && self.may(admin)

@@ -172,12 +172,10 @@ impl Dispatcher {
     /// Returns the accessor of a request's principal, unless the node's anonymous handle is sufficient.
     async fn identify(&self, parts: &Parts, peer: &Peer) -> Option<Accessor> {
         let (accessor, mut identified) = (&self.accessor, None);
-        if accessor.identifies(peer) {
+        if accessor.identifies(&parts.headers, peer) {
             identified = accessor.admit(&parts.headers, peer).await;
         }
-        if accessor.has_acl_options(&parts.headers, peer) {
-            Box::pin(accessor.apply_acl_options(&mut identified, &parts.headers, peer)).await;
-        }
+        accessor.apply_acl_options(&mut identified, &parts.headers, peer);
         identified.map(Accessor::for_request)
     }
 

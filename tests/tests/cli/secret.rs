@@ -110,7 +110,10 @@ fn init_replaces_neither_a_file_nor_a_context() {
     let steps = operator
         .run("init a.invalid,b.invalid:80 fd00::3")
         .succeeds();
-    assert!(steps.contains("systemctl enable --now caucus"), "{steps}");
+    assert!(
+        steps.contains("systemctl enable --now --no-block caucus"),
+        "{steps}"
+    );
     assert_eq!(operator.mode("cluster.secret"), 0o600);
     let first = operator.read("cluster.secret");
     operator

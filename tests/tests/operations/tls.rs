@@ -179,6 +179,7 @@ fn new_certificates(cluster: &DevCluster, files: &Files<'_>) {
         let trusted = ClientFiles {
             ca: Some(files.path("ca.crt").into()),
             revoked: None,
+            issued: None,
             identity: Some(Identity {
                 cert: files.path("client.crt").into(),
                 key: files.path("client.key").into(),

@@ -122,7 +122,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "caucus-cli",
         "api backup http-types metrics process schema sdk tls",
     ),
-    ("caucus-hook", "api cli http-types metrics process server tls"),
+    (
+        "caucus-hook",
+        "api cli http-types metrics process server tls",
+    ),
     ("caucus-doctor", "cli http-types metrics server"),
     ("caucus-secret", "cli http-types metrics sdk tls"),
     ("caucus-bench", "cli etcd-wire sdk tls zookeeper-wire"),
@@ -146,7 +149,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "caucus-apply-tests",
         "accounts api engine placement raft ring state",
     ),
-    ("caucus", "bench cli doctor hook import planted recover secret server"),
+    (
+        "caucus",
+        "bench cli doctor hook import planted recover secret server",
+    ),
     (
         "caucus-tests",
         "api node-client engine etcd-wire history metrics peer placement power planted raft ring router sdk shard tls zookeeper-wire",

@@ -96,7 +96,9 @@ async fn examine(mut args: Args) -> Result<(), Fatal> {
     let rate = settings.as_ref().and_then(|it| it.idempotency_rate.clone());
     // The local node's secret file serves as the credential, if this user can read it.
     if args.tls.secret.is_none() && args.endpoints.is_empty() && !args.context.is_explicit() {
-        let own = settings.as_ref().and_then(|settings| settings.secret.clone());
+        let own = settings
+            .as_ref()
+            .and_then(|settings| settings.secret.clone());
         args.tls.secret = own.filter(|file| std::fs::File::open(file).is_ok());
     }
     let machine = settings.map(LocalMachine::of).transpose()?;

@@ -158,7 +158,7 @@ fn next_steps(
     } else {
         format!(
             "Before {deadline}, copy it to /etc/caucus/cluster.secret on each node, and run there:\n  \
-             systemctl enable --now caucus\n\
+             systemctl enable --now --no-block caucus\n\
              or, without the package:\n  caucus server --secret {name} --data-dir DIR\n"
         )
     };

@@ -394,7 +394,9 @@ fn settings(config: &ValidatedConfig, data_dir: &DataDir) -> Result<NodeSettings
             replication: config.cluster.replication,
             initial_nodes: config.cluster.initial_nodes,
             created_at_ms: unix_ms(),
-            authentication: config.creates_root().then(|| Authentication(token_secret)),
+            authentication: config
+                .creates_root()
+                .then_some(Authentication(token_secret)),
         },
         raft: storage::raft_options(config),
         shard: caucus_shard::Options {

@@ -6,8 +6,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use caucus_access::{AccessPolicy, Accessor, Audit, Peer, QuotaObserver};
-use caucus_accounts::{Change, ROOT, UserSpec};
+use caucus_access::{AccessPolicy, Accessor, Audit, AuthAction, Peer, QuotaObserver};
+use caucus_accounts::{Access, Change, ROOT, UserSpec};
 use caucus_api::backup::{ClusterMetadata, FORMAT_HEADER};
 use caucus_tls::Stream;
 use caucus_zookeeper_wire::{Auth, Request};
@@ -338,6 +338,22 @@ async fn an_anonymous_network_gets_no_privilege_from_a_role_or_a_user_of_its_nam
         );
     }
     node.succeeds(certified("anonymous"), "GET /v1/users").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn credentials_from_before_authentication_cover_only_requests_in_flight() {
+    let node = PolicyNode::start(false).await;
+    let role = r#"PUT /v1/roles/app {"permissions": [{"prefix": "/a", "access": "read"}]}"#;
+    for request in [role, r#"PUT /v1/users/app {"roles": ["app"]}"#] {
+        node.succeeds(certified(ROOT), request).await;
+    }
+    let early = node.admit(certified("app")).await;
+    let may_read = |key: &[u8]| early.judge(&AuthAction::Key(Access::Read, key)) == Some(Ok(()));
+    assert!(may_read(b"/a") && may_read(b"/b"));
+    node.succeeds(certified(ROOT), ENABLE).await;
+    assert!(may_read(b"/a") && !may_read(b"/b"));
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    assert!(!may_read(b"/a"));
 }
 
 #[tokio::test(start_paused = true)]
