@@ -331,7 +331,7 @@ impl PlacementClient {
                 };
                 // Limit redirects, so that two replicas that redirect to each other cannot hide the third.
                 let mut detours = addrs.len().max(DETOURS_MIN);
-                let mut foreign = BTreeSet::new();
+                let (mut foreign, mut refusal) = (BTreeSet::new(), String::new());
                 let first = first % addrs.len().max(1);
                 let mut round = addrs.iter().cycle().skip(first).take(addrs.len());
                 while let Some(addr) = named.take().or_else(|| round.next().cloned()) {
@@ -361,6 +361,7 @@ impl PlacementClient {
                         }
                         PlacementAttempt::ForeignCluster(reason) => {
                             foreign.insert(addr.clone());
+                            refusal.clone_from(&reason);
                             search.last = reason;
                         }
                     }
@@ -378,7 +379,7 @@ impl PlacementClient {
                 if all_seeds
                     || (2 * foreign.len() > addrs.len() && 2 * foreign_seeds >= seeds.len())
                 {
-                    return Err(PlacementError::Refused(std::mem::take(&mut search.last)));
+                    return Err(PlacementError::Refused(refusal));
                 }
                 sleep(Backoff::jitter(PAUSE)).await;
             }

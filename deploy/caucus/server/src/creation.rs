@@ -18,6 +18,11 @@ pub(crate) fn deadline(text: &str) -> Result<OffsetDateTime, String> {
     })
 }
 
+/// Whether a value of `cluster.create_before` is later than this Unix second.
+pub(crate) fn is_valid(permission: &str, now_s: i64) -> bool {
+    deadline(permission).is_ok_and(|deadline| now_s < deadline.unix_timestamp())
+}
+
 /// Returns the reason why the node must not create a cluster at this Unix second, if there is one.
 pub(crate) fn refusal(config: &ValidatedConfig, now_s: i64) -> Option<String> {
     if config.requires_credentials() && !config.creates_root() {
@@ -28,12 +33,13 @@ pub(crate) fn refusal(config: &ValidatedConfig, now_s: i64) -> Option<String> {
         return None;
     }
     let permission = &config.cluster.create_before;
-    let is_valid = deadline(permission).is_ok_and(|deadline| now_s < deadline.unix_timestamp());
     let used = marker(config).and_then(|file| fs::read_to_string(file).ok());
     let cause = if used.as_ref() == Some(permission) {
         "this node has already belonged to a cluster"
-    } else if is_valid {
+    } else if is_valid(permission, now_s) {
         return None;
+    } else if config.security.secret().is_some() && !config.security.open.is_empty() {
+        "a secret file does not permit the creation of a cluster while security.open is set"
     } else if permission.is_empty() {
         "the creation of a cluster is not permitted"
     } else {
@@ -43,6 +49,7 @@ pub(crate) fn refusal(config: &ValidatedConfig, now_s: i64) -> Option<String> {
     let soon = soon.and_then(|soon| soon.format(&Rfc3339).ok());
     Some(format!(
         "{cause}, and {} and the directories of the other initial nodes hold no data: check their mounts and node.data_dir; \
+         if other nodes still have the data, run `caucus rejoin --seed HOST:PORT`; \
          for a new, empty cluster, run `caucus init` again, or set CAUCUS_CLUSTER_CREATE_BEFORE={} on each initial node",
         config.node.data_dir.display(),
         soon.unwrap_or_default()

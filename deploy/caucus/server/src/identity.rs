@@ -11,6 +11,7 @@ pub(crate) mod set_aside;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
+use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -108,6 +109,9 @@ struct DataDirIdentity {
     /// Whether the node required credentials at its last start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     requires_credentials: bool,
+    /// The IP address that a node with a secret file advertised to its peers at its last start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    peer_ip: Option<IpAddr>,
 }
 
 /// The origin of a directory whose node has its ID assigned by the cluster, whatever the configuration says.
@@ -210,6 +214,14 @@ impl DataDir {
         })
     }
 
+    /// Records the IP address that the node advertises to its peers.
+    pub(crate) fn set_peer_ip(&mut self, peer_ip: Option<IpAddr>) -> Result<(), Error> {
+        self.replace(DataDirIdentity {
+            peer_ip,
+            ..self.identity.clone()
+        })
+    }
+
     /// Persists the result of the registration. Fails if different IDs are already stored.
     pub(crate) fn remember(&mut self, node: NonZeroU32, cluster_id: &[u8]) -> Result<(), Error> {
         let cluster_id = HEXLOWER.encode(cluster_id);
@@ -249,9 +261,10 @@ impl DataDir {
     }
 }
 
-/// Returns the ID in a data directory without locking it. [`DataDir::open`] reports any error.
-pub(crate) fn stored_node(dir: &Path) -> Option<u32> {
-    Some(read(dir).ok()??.node?.get())
+/// Returns the node's ID and its last IP address, without locking the directory. [`DataDir::open`] reports any error.
+pub(crate) fn stored_node(dir: &Path) -> Option<(u32, Option<IpAddr>)> {
+    let identity = read(dir).ok()??;
+    Some((identity.node?.get(), identity.peer_ip))
 }
 
 fn system(dir: &Path) -> impl Fn(io::Error) -> Error {
@@ -373,6 +386,7 @@ fn create(
         node: config.node_id().filter(|_| rejoin.is_none()),
         rejoin,
         requires_credentials: false,
+        peer_ip: None,
         storage_id: HEXLOWER.encode(&storage_id),
     };
     write(dir, &identity)?;

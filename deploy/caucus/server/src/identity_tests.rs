@@ -115,6 +115,7 @@ fn memory_engine_gets_a_new_identity_at_every_start() {
 fn identity_file_format_is_stable() {
     let identity = DataDirIdentity {
         requires_credentials: false,
+        peer_ip: None,
         format: 1,
         engine: Engine::RocksDb,
         cluster_name: "c".to_owned(),

@@ -1,5 +1,6 @@
 //! The checks of a node's ports that need its stored state or its cluster.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub(super) fn client_acceptor(
     Ok(acceptor)
 }
 
-/// Fails if the node has served without authentication so far, and would now refuse all of its clients.
+/// Fails if the node has served without authentication so far, and would now refuse all of its clients. Records how the node
+/// is exposed, for its next start.
 pub(super) fn check_authentication(
     config: &ValidatedConfig,
     data_dir: &mut DataDir,
@@ -45,6 +47,16 @@ pub(super) fn check_authentication(
         return Err(NodeError::Open(format!(
             "authentication is disabled, so any client would have full access until `caucus auth enable`: {remedies}"
         )));
+    }
+    let advertised = config.advertise_peer().parse::<SocketAddr>().ok();
+    let advertised = advertised.filter(|_| config.security.secret().is_some());
+    data_dir.set_peer_ip(advertised.map(|address| address.ip()))?;
+    if !config.is_local() && !config.security.open.is_empty() {
+        let ports = &config.security.open;
+        tracing::warn!(
+            ?ports,
+            "security.open is set: these ports accept plaintext, and need no authentication"
+        );
     }
     Ok(data_dir.set_requires_credentials(is_required)?)
 }

@@ -3,21 +3,26 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::Path;
 
+use caucus_process::clock::unix_ms;
 use caucus_tls::{InitialNode, Secret};
 
 use super::{Error, Layers};
 use crate::config::security::host_of;
 use crate::config::{Config, Listen, OpenPort, PeerTls, PlacementMember};
+use crate::creation;
+use crate::identity::stored_node;
 
 /// The file that is used if it exists beside the configuration file.
 const FILE_NAME: &str = "cluster.secret";
 /// The data directory of a node with a secret file. A relative one would depend on the working directory.
 const DATA_DIR: &str = "/var/lib/caucus";
+const UNLISTED: &str = "node.id: no node of the secret file has an address of this machine, so this node joins as an \
+    additional one; if it is an initial node, as behind NAT, set node.id";
 
 impl Layers {
     /// Adds the defaults of the node's secret file, if it has one. With `joins`, the node is not an initial node.
     pub(crate) fn secret(mut self, config_file: Option<&Path>, joins: bool) -> Result<Self, Error> {
-        let warnings = std::mem::take(&mut self.warnings);
+        let mut warnings = std::mem::take(&mut self.warnings);
         let mut config = self.read()?;
         let beside = config_file.map(|file| file.with_file_name(FILE_NAME));
         if let Some(file) = config
@@ -27,7 +32,14 @@ impl Layers {
         {
             let secret = Secret::read(&file).map_err(|error| Error::new("secret file", error))?;
             config.security.secret_file = file;
+            let expects_entry = !joins && config.cluster.seeds.is_empty();
             apply(&mut config, &secret, joins)?;
+            if expects_entry
+                && stored_node(&config.node.data_dir).is_none()
+                && !config.cluster.seeds.is_empty()
+            {
+                warnings.push(UNLISTED.to_owned());
+            }
         }
         Ok(Layers {
             warnings,
@@ -45,7 +57,9 @@ fn fill<T: PartialEq>(field: &mut T, reference: &T, value: T) {
 
 fn apply(config: &mut Config, secret: &Secret, joins: bool) -> Result<(), Error> {
     let reference = Config::default();
-    let is_open = config.security.is_open(OpenPort::Peers);
+    // The other nodes of an older cluster may not have the file yet.
+    let is_open = config.security.is_open(OpenPort::Peers)
+        || secret.nodes.is_empty() && config.listen.peer.ip().is_loopback();
     let peers = if is_open { PeerTls::Use } else { PeerTls::Only };
     fill(&mut config.tls.peers, &PeerTls::Off, peers);
     let nodes = &secret.nodes[..];
@@ -57,7 +71,7 @@ fn apply(config: &mut Config, secret: &Secret, joins: bool) -> Result<(), Error>
         &reference.node.data_dir,
         DATA_DIR.into(),
     );
-    let stored_id = crate::identity::stored_node(&config.node.data_dir);
+    let (stored_id, stored_ip) = stored_node(&config.node.data_dir).unzip();
     let has_joined = stored_id.is_some_and(|id| id as usize > nodes.len());
     let joins = joins || has_joined || !config.cluster.seeds.is_empty();
     let index = match config.node.id {
@@ -66,7 +80,12 @@ fn apply(config: &mut Config, secret: &Secret, joins: bool) -> Result<(), Error>
     };
     match index {
         Some(index) => listen_as(&mut config.listen, &nodes[index], &reference.listen),
-        None => listen_beside(&mut config.listen, nodes, &reference.listen)?,
+        None => listen_beside(
+            &mut config.listen,
+            nodes,
+            stored_ip.flatten(),
+            &reference.listen,
+        )?,
     }
     if let Some(index) = index.filter(|_| !joins) {
         config.node.id = index as u32 + 1;
@@ -96,11 +115,12 @@ fn apply(config: &mut Config, secret: &Secret, joins: bool) -> Result<(), Error>
         &reference.replication,
         count.min(reference.replication),
     );
-    fill(
-        &mut cluster.create_before,
-        &reference.create_before,
-        secret.create_before.clone(),
-    );
+    // The file promises a secure cluster, so it does not permit an open one. A setting may be left from an earlier cluster.
+    if config.security.open.is_empty()
+        && !creation::is_valid(&cluster.create_before, (unix_ms() / 1000) as i64)
+    {
+        cluster.create_before.clone_from(&secret.create_before);
+    }
     Ok(())
 }
 
@@ -114,6 +134,8 @@ fn find(
     let found = (0..nodes.len()).filter(|index| is_here(&nodes[*index], listen));
     match (&Vec::from_iter(found)[..], stored_id) {
         ([index], _) => Ok(Some(*index)),
+        // With `ip_nonlocal_bind`, every address seems local.
+        ([_, ..], Some(id)) => Ok(Some(id as usize - 1).filter(|index| *index < nodes.len())),
         ([], _) if joins => Ok(None),
         ([], Some(id)) => Err(Error::transient(format!(
             "the data directory belongs to node {id}, but this machine does not have that node's address {}; if the \
@@ -188,12 +210,16 @@ fn listen_as(listen: &mut Listen, node: &InitialNode, reference: &Listen) {
     );
 }
 
-/// Takes the ports of the first initial node, and the address from which this machine reaches the initial nodes.
+/// Takes the ports of the first initial node, and the address of the last start, or else that from which this machine
+/// reaches the initial nodes.
 fn listen_beside(
     listen: &mut Listen,
     nodes: &[InitialNode],
+    stored_ip: Option<IpAddr>,
     reference: &Listen,
 ) -> Result<(), Error> {
+    let stored_ip = stored_ip.filter(|ip| is_local(*ip));
+    let ip = || stored_ip.map_or_else(|| source_address(nodes), Ok);
     let ports = [
         (
             &mut listen.client,
@@ -210,9 +236,9 @@ fn listen_beside(
     ];
     for (bound, advertised, default, first) in ports {
         if *bound == default {
-            *bound = SocketAddr::new(source_address(nodes)?, port_of(first));
+            *bound = SocketAddr::new(ip()?, port_of(first));
         } else if bound.ip().is_unspecified() && advertised.is_empty() {
-            *advertised = SocketAddr::new(source_address(nodes)?, bound.port()).to_string();
+            *advertised = SocketAddr::new(ip()?, bound.port()).to_string();
         }
     }
     Ok(())
@@ -248,6 +274,7 @@ mod tests {
 
     /// An address that no machine has.
     const REMOTE: &str = "192.0.2";
+    const FILE_DEADLINE: &str = "2200-01-01T00:00:00Z";
 
     fn load(hosts: &[String], settings: &str, joins: bool) -> Result<ValidatedConfig, String> {
         let dir = tempfile::tempdir().unwrap();
@@ -256,6 +283,7 @@ mod tests {
             client: format!("{host}:8400"),
             peer: format!("{host}:8401"),
         }));
+        secret.create_before = FILE_DEADLINE.to_owned();
         std::fs::write(dir.path().join(FILE_NAME), secret.to_text()).unwrap();
         let settings = format!("node.data_dir={} {settings}", dir.path().display());
         let layers = settings
@@ -330,6 +358,34 @@ mod tests {
                 (3, "127.0.0.3:8400")
             );
         }
+    }
+
+    #[test]
+    fn the_file_permits_only_a_secure_cluster() {
+        for (setting, expected) in [
+            ("", FILE_DEADLINE),
+            ("cluster.create_before=2000-01-01T00:00:00Z", FILE_DEADLINE),
+            (
+                "cluster.create_before=2199-01-01T00:00:00Z",
+                "2199-01-01T00:00:00Z",
+            ),
+            ("security.open=peers", ""),
+        ] {
+            let config = load(&hosts("127.0.0", 1), setting, false).unwrap();
+            assert_eq!(config.cluster.create_before, expected, "{setting}");
+        }
+    }
+
+    #[test]
+    fn a_joined_node_keeps_its_address_without_a_route_to_the_initial_nodes() {
+        let gone = [InitialNode {
+            client: "gone:8400".to_owned(),
+            peer: "gone:8401".to_owned(),
+        }];
+        let reference = Config::default().listen;
+        let mut listen = reference.clone();
+        listen_beside(&mut listen, &gone, "127.0.0.4".parse().ok(), &reference).unwrap();
+        assert_eq!(listen.peer.to_string(), "127.0.0.4:8401");
     }
 
     #[test]
