@@ -7,7 +7,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use caucus_access::{Accessor, Peer};
+use caucus_access::{Accessor, AuthAction, Peer};
+use caucus_router::Denial;
 use caucus_tls::Stream;
 use caucus_zookeeper_wire::jute::{Input, Jute, Malformed, frame};
 use caucus_zookeeper_wire::{
@@ -28,6 +29,7 @@ use super::read::response_bytes;
 use super::slow::RunningZkBatch;
 use super::statistics::{ConnectionStats, LastResponse, StatsEntry};
 use super::tree::ZnodeTree;
+use super::unauthenticated::{UnclaimedSession, is_signed_in};
 use super::watches::{Notification, WatchSubscriber, ZkBatchEvents};
 use super::wire::ZkFraming;
 
@@ -49,6 +51,9 @@ struct ZkConnection {
     queue_bytes: usize,
     client: Arc<Client>,
     place: SessionRegistration,
+    unclaimed: UnclaimedSession,
+    /// Whether the client's messages renew the session.
+    is_signed_in: bool,
     stats: StatsEntry,
     /// The highest revision that the client has seen.
     seen: u64,
@@ -91,16 +96,17 @@ pub(super) async fn serve_client(
 ) {
     let mut wire = ZkFraming::new(stream, tree.options.frame_bytes_max);
     let from = peer.address;
-    let greeting = greet(&mut wire, tree, (&peer, &caller_frontend));
+    let mut unclaimed = UnclaimedSession {
+        tree: tree.clone(),
+        id: None,
+    };
+    let greeting = greet(&mut wire, tree, (&peer, &caller_frontend), &mut unclaimed);
     let greeting = timeout(greeting_max, greeting);
     let Some(greeted) = cut.run_until_cancelled(greeting).await else {
         return;
     };
-    let timed_out = |_| {
-        Err(ZkFailure::Disconnect(format!(
-            "timed out after {greeting_max:?}"
-        )))
-    };
+    let late = || format!("timed out after {greeting_max:?}");
+    let timed_out = |_| Err(ZkFailure::Disconnect(late()));
     let (session, seen) = match greeted.unwrap_or_else(timed_out) {
         Ok(Some(greeted)) => greeted,
         Ok(None) => return,
@@ -117,6 +123,8 @@ pub(super) async fn serve_client(
         queue: VecDeque::new(),
         queue_bytes: 0,
         place: tree.keep(&session, number, cut.clone()),
+        unclaimed,
+        is_signed_in: is_signed_in(&caller_frontend),
         stats: tree.statistics.open(number, stats),
         client: Arc::new(Client {
             reader: WatchSubscriber::new(number, events, cut.clone(), &caller_frontend, &ids),
@@ -164,6 +172,7 @@ impl ZkConnection {
         let mut last_evidence = last_activity;
         let mut timer = pin!(sleep_until(self.check_timeouts(last_activity)?));
         loop {
+            self.update_sign_in().await?;
             // A resumed session has closed its previous connection by now, so it can take that connection's room.
             if self.client.peer.slot.is_provisional() && self.client.is_admitted() {
                 establish(&self.client.peer, &self.client.accessor, Duration::ZERO).await?;
@@ -172,9 +181,6 @@ impl ZkConnection {
             let current = self.client.accessor.check_not_abandoned();
             current.map_err(|error| ZkFailure::Disconnect(error.to_string()))?;
             self.client.check_credentials()?;
-            if self.client.is_locked_out() {
-                return Err(Box::pin(self.client.expire_session()).await);
-            }
             self.take_requests();
             self.fill_output();
             let was_full = !self.has_room();
@@ -222,6 +228,22 @@ impl ZkConnection {
         }
     }
 
+    /// Notes whether the client is signed in. A sign-in renews the session before its response is written.
+    async fn update_sign_in(&mut self) -> Result<(), ZkFailure> {
+        let was_signed_in = self.is_signed_in;
+        self.is_signed_in = is_signed_in(&self.client.accessor);
+        if !self.is_signed_in {
+            return Ok(());
+        }
+        self.unclaimed.id = None;
+        if !was_signed_in {
+            let early = &self.client.tree.sessions.early_renewals;
+            early.reset(self.client.session.id);
+            Box::pin(self.record_activity(Instant::now())).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the time of the next renewal while the node neither reads nor sends, and so cannot observe its client.
     fn paused_renewal(&self, last_activity: Instant, last_evidence: Instant) -> Option<Instant> {
         if self.has_room() || !self.wire.out.is_empty() || self.wire.is_input_closed {
@@ -234,6 +256,9 @@ impl ZkConnection {
 
     /// Waits until the lease covers a message. The batch continues, because other sessions may share its reads.
     async fn record_activity(&mut self, now: Instant) -> Result<(), ZkFailure> {
+        if !self.is_signed_in {
+            return Ok(());
+        }
         let (ran, took) = {
             let mut covered = pin!(self.place.record_message(now));
             let finished = tokio::select! {
@@ -255,11 +280,22 @@ impl ZkConnection {
             blocked_since: self.wire.blocked_since,
             safe_until: self.place.safe_until(),
         };
-        timeouts.check(Instant::now())
+        let checked = timeouts.check(Instant::now());
+        if checked.is_err() && !self.is_signed_in {
+            let why = "the client has not authenticated within the session timeout";
+            return Err(ZkFailure::Disconnect(why.to_owned()));
+        }
+        checked
     }
 
     /// Releases everything but the socket and the watches.
-    fn unregister(self, failure: Option<&ZkFailure>) -> ZkFraming {
+    fn unregister(mut self, failure: Option<&ZkFailure>) -> ZkFraming {
+        // If the node could not check the credentials, the client resumes the session and presents them again.
+        let verdict = self.client.accessor.judge(&AuthAction::SignedIn);
+        if verdict == Some(Err(Denial::Crowded)) || failure.is_some_and(ZkFailure::is_server_error)
+        {
+            self.unclaimed.id = None;
+        }
         if let Some(failure) = failure {
             failure.log_disconnect(self.client.peer.address, "");
         }

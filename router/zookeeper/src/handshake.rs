@@ -11,6 +11,7 @@ use super::failure::ZkFailure;
 use super::four_letter;
 use super::session::ZkSession;
 use super::tree::ZnodeTree;
+use super::unauthenticated::{UnclaimedSession, is_signed_in};
 use super::wire::ZkFraming;
 
 /// The time to open or resume a session. It is below the limit of the whole handshake, so that an unavailable store is logged
@@ -18,11 +19,12 @@ use super::wire::ZkFraming;
 const SESSION_WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// Handles the first message. If a session is established, returns it with the highest revision that the client has
-/// seen.
+/// seen. `unclaimed` receives a new session whose client has yet to sign in.
 pub(super) async fn greet(
     wire: &mut ZkFraming,
     tree: &ZnodeTree,
     (peer, client): (&Peer, &Accessor),
+    unclaimed: &mut UnclaimedSession,
 ) -> Result<Option<(ZkSession, u64)>, ZkFailure> {
     let greeting = loop {
         peer.slot.set_busy(!wire.arrived.is_empty());
@@ -54,9 +56,10 @@ pub(super) async fn greet(
         }
         is_known(seen, tree).await?;
     }
-    let session = session(&connect_request, tree).await?;
+    let session = session(&connect_request, tree, client).await?;
     if let Some(session) = &session {
         if connect_request.session == 0 {
+            unclaimed.id = (!is_signed_in(client)).then_some(session.id);
             client.record_action("open_session", Some(session.id)).await;
         }
         is_known(seen, tree).await?;
@@ -102,6 +105,7 @@ pub(super) async fn establish(
 async fn session(
     connect_request: &ConnectRequest,
     tree: &ZnodeTree,
+    client: &Accessor,
 ) -> Result<Option<ZkSession>, ZkFailure> {
     let session_timeout = tree.session_timeout(connect_request.timeout_ms);
     let deadline = tree.deadline(session_timeout.min(SESSION_WAIT_MAX));
@@ -113,13 +117,14 @@ async fn session(
             tree.found(deadline).await?;
             tree.open(session_timeout, deadline).await.map(Some)
         }
-        // A resumption reads nothing, because a read would wait behind those of other clients.
+        // A resumption reads no key, because a read would wait behind those of other clients.
         id => {
             tree.check_map()?;
             let password = connect_request.password.as_deref();
             // Copy, because the session would pin a request of any size.
             let secret = Bytes::copy_from_slice(password.unwrap_or_default());
-            tree.attach(id, secret, session_timeout, deadline).await
+            tree.attach(id, secret, session_timeout, is_signed_in(client), deadline)
+                .await
         }
     }
 }

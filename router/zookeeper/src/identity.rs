@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use caucus_access::{Accessor, AuthAction};
 use caucus_api::shard::ZnodeId;
-use caucus_router::{Denial, LeaseError};
+use caucus_router::Denial;
 use caucus_tls::Stream;
 use caucus_zookeeper_wire::{Auth, ClientInfo, Code, Request, ZkResponse};
 use http::header::AUTHORIZATION;
@@ -152,37 +152,11 @@ impl Client {
             return Ok(());
         }
         match self.accessor.judge(&AuthAction::SignedIn) {
-            Some(Err(denial @ (Denial::NotSignedIn | Denial::Crowded))) => {
+            Some(Err(denial @ (Denial::NotSignedIn | Denial::Crowded | Denial::BadToken))) => {
                 let why = format!("the client must present its credentials again: {denial}");
                 Err(ZkFailure::Disconnect(why))
             }
             Some(_) | None => Ok(()),
-        }
-    }
-
-    /// Whether the client has resumed its session, and has had only invalid credentials for a whole session timeout. Such a
-    /// client cannot release its locks, and its pings would keep them forever. An earlier refusal would break clients whose
-    /// first digest serves only ACLs.
-    pub(super) fn is_locked_out(&self) -> bool {
-        self.session.is_resumed
-            && self.accessor.is_anonymous()
-            && matches!(
-                self.accessor.judge(&AuthAction::SignedIn),
-                Some(Err(Denial::BadPassword | Denial::UnknownCommonName(_)))
-            )
-            && self.session.renewed.elapsed() >= self.session.session_timeout
-    }
-
-    /// Ends the session of a client that [`is_locked_out`](Self::is_locked_out), and returns why its connection closes.
-    pub(super) async fn expire_session(&self) -> ZkFailure {
-        let deadline = self.tree.deadline(self.session.session_timeout);
-        let system = self.tree.accessor.as_system();
-        match system.revoke(self.session.id, deadline).await {
-            Ok(_) | Err(LeaseError::NotFound) => ZkFailure::Disconnect(
-                "the session has expired, because its client no longer has valid credentials"
-                    .to_owned(),
-            ),
-            Err(error) => ZkFailure::Store(error.to_string()),
         }
     }
 

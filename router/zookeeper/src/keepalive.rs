@@ -20,6 +20,7 @@ use super::disconnect::Disconnector;
 use super::failure::ZkFailure;
 use super::session::{MARGIN, ZkSession};
 use super::tree::ZnodeTree;
+use super::unauthenticated::EarlyRenewals;
 
 /// The interval between background renewal rounds.
 const ROUND: Duration = Duration::from_secs(1);
@@ -39,6 +40,7 @@ const NOT_RENEWED: &str =
 #[derive(Default)]
 pub(super) struct Sessions {
     open: Mutex<HashMap<u64, TrackedSession>>,
+    pub(super) early_renewals: EarlyRenewals,
 }
 
 struct TrackedSession {

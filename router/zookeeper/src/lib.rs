@@ -38,6 +38,7 @@ mod slow;
 mod stat;
 mod statistics;
 mod tree;
+mod unauthenticated;
 mod usage;
 mod watches;
 mod wire;

@@ -29,10 +29,8 @@ pub(super) struct ZkSession {
     pub(super) session_timeout: Duration,
     /// The TTL of the lease: the timeout plus [`MARGIN`], or only the timeout if an earlier release created the session.
     pub(super) ttl: Duration,
-    /// The start time of the request that granted or renewed the lease for this connection.
+    /// A time from which the lease lasts for at least its TTL, as of the handshake.
     pub(super) renewed: Instant,
-    /// Whether an earlier connection has opened the session.
-    pub(super) is_resumed: bool,
     /// The password that the client holds.
     pub(super) secret: Bytes,
 }
@@ -80,7 +78,6 @@ impl ZnodeTree {
                         session_timeout,
                         ttl,
                         renewed,
-                        is_resumed: false,
                         secret,
                     });
                 }
@@ -102,12 +99,13 @@ impl ZnodeTree {
     }
 
     /// Attaches a session to a new connection. Returns `None` if the session has expired or belongs to another tree, or if
-    /// the password is wrong.
+    /// the password is wrong. `is_signed_in` describes the new connection.
     pub(super) async fn attach(
         &self,
         id: u64,
         secret: Bytes,
         requested: Duration,
+        is_signed_in: bool,
         deadline: Instant,
     ) -> Result<Option<ZkSession>, ZkFailure> {
         if secret.len() != SECRET_BYTES {
@@ -126,15 +124,25 @@ impl ZnodeTree {
             return Ok(None);
         };
         // The lease is renewed only after the password was verified.
-        let (accessor, renewed) = (self.accessor.as_system(), Instant::now());
-        match accessor.keep_alive(id, deadline).await {
-            Ok(ttl) => Ok(Some(ZkSession {
+        let (accessor, now) = (self.accessor.as_system(), Instant::now());
+        let early = &self.sessions.early_renewals;
+        if is_signed_in {
+            early.reset(id);
+        }
+        let found = if is_signed_in || early.admit(id, now) {
+            let renewed = accessor.keep_alive(id, deadline).await;
+            renewed.map(|ttl| (ttl, now))
+        } else {
+            let lease = accessor.lease(id, deadline).await;
+            lease.map(|lease| (lease.ttl, now - lease.ttl.saturating_sub(lease.rest)))
+        };
+        match found {
+            Ok((ttl, renewed)) => Ok(Some(ZkSession {
                 id,
                 attach,
                 session_timeout: resumed_timeout(requested, ttl),
                 ttl,
                 renewed,
-                is_resumed: true,
                 secret,
             })),
             Err(LeaseError::NotFound) => Ok(None),

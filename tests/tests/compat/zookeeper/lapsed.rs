@@ -6,7 +6,7 @@ use caucus_tests::process::run_at;
 use caucus_tests::wait::LIMIT;
 use caucus_tests::{DevCluster, Options};
 use caucus_zookeeper_wire::client::Client;
-use caucus_zookeeper_wire::{Code, Request};
+use caucus_zookeeper_wire::{Code, ConnectResponse, Request};
 use tokio::time::{Instant, sleep};
 
 use crate::zookeeper::calls::{call, create, read, show};
@@ -22,7 +22,61 @@ async fn connect(address: &str, last: Option<&Client>, proof: &'static str) -> C
     client
 }
 
-/// Sends requests, which renew the session, until the node closes the connection.
+/// Opens a session with the shortest timeout, which owns the znode `path`.
+async fn holder(address: &str, proof: &'static str, path: &str) -> Client {
+    let mut client = Client::open(address, 4_000).await.expect("a session");
+    call(&mut client, show(proof)).await.unwrap();
+    call(&mut client, create(path, EPHEMERAL)).await.unwrap();
+    client
+}
+
+/// Reconnects and pings until the session has expired, which must take less than `SESSION_MS`.
+async fn until_expired(address: &str, session: &ConnectResponse, proof: Option<&'static str>) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    loop {
+        let resumed = Client::resume(address, SESSION_MS, Some((session, 0))).await;
+        let mut client = resumed.expect("a response");
+        if client.session().timeout_ms == 0 {
+            return;
+        }
+        assert!(Instant::now() < deadline, "the session stays alive");
+        for request in proof.map(show).into_iter().chain([Request::Ping]) {
+            // The node closes the connection shortly before the session expires.
+            _ = client.call(request).await;
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+}
+
+/// Resumes a session at its timeout, and authenticates only after its lease would have expired.
+async fn authenticates_late(address: &str) {
+    let first = holder(address, "root:secret", "/late").await;
+    let session = first.session().clone();
+    drop(first);
+    sleep(Duration::from_secs(4)).await;
+    let resumed = Client::resume(address, SESSION_MS, Some((&session, 0))).await;
+    let mut client = resumed.expect("a response");
+    for request in [Request::Ping, show("root:secret"), Request::Ping] {
+        sleep(Duration::from_millis(1700)).await;
+        call(&mut client, request).await.unwrap();
+    }
+    sleep(Duration::from_secs(2)).await;
+    call(&mut client, Request::GetData(read("/late")))
+        .await
+        .unwrap();
+}
+
+/// Checks that a new session without credentials ends with its connection, and that pings do not renew one.
+async fn never_authenticates(address: &str) {
+    let closed = Client::open(address, SESSION_MS).await.expect("a session");
+    let session = closed.session().clone();
+    drop(closed);
+    until_expired(address, &session, None).await;
+    let mut pinging = Client::open(address, 4_000).await.expect("a session");
+    until_closed(&mut pinging).await;
+}
+
+/// Sends requests until the node closes the connection.
 async fn until_closed(client: &mut Client) {
     let deadline = Instant::now() + LIMIT;
     while client.call(Request::GetData(read("/lock"))).await.is_ok() {
@@ -54,13 +108,16 @@ fn a_lapsed_identity_authenticates_again_or_loses_its_session() {
         call(&mut second, lock()).await.unwrap();
         call(&mut second, Request::Close).await.unwrap();
 
-        let mut holder = Client::open(&here, 4_000).await.expect("a session");
-        call(&mut holder, show("ann:two")).await.unwrap();
-        call(&mut holder, create("/lock", EPHEMERAL)).await.unwrap();
+        let mut stale = holder(&here, "ann:two", "/lock").await;
+        let silent = holder(&here, "ann:two", "/silent").await;
         as_root("user delete ann");
-        assert!(holder.call(lock()).await.is_err());
-        let mut locked_out = connect(&here, Some(&holder), "ann:two").await;
-        until_closed(&mut locked_out).await;
+        assert!(stale.call(lock()).await.is_err());
+        tokio::join!(
+            until_expired(&here, stale.session(), Some("ann:two")),
+            until_expired(&here, silent.session(), None),
+            authenticates_late(&here),
+            never_authenticates(&here),
+        );
         let mut root = connect(&here, None, "root:secret").await;
         assert_eq!(call(&mut root, lock()).await, Err(Code::NoNode));
     });
