@@ -113,9 +113,9 @@ impl Accessor {
         }
     }
 
-    /// Waits until [`check_not_abandoned`](Self::check_not_abandoned) fails, and returns its error.
-    pub fn until_abandoned(&self) -> BoxFuture<'static, Error> {
-        self.until_failure(Accessor::check_not_abandoned)
+    /// Waits until [`check_not_abandoned`](Self::check_not_abandoned) fails or the identity lapses, and returns the error.
+    pub fn until_abandoned_or_lapsed(&self) -> BoxFuture<'static, Error> {
+        self.or_lapsed(self.until_failure(Accessor::check_not_abandoned))
     }
 
     /// Waits until [`check_readable`](Self::check_readable) fails, and returns its error. A stream must then end, because

@@ -186,15 +186,25 @@ impl Accessor {
     /// Like [`until_unreadable`](Self::until_unreadable), but also returns when the identity lapses while authentication is
     /// enabled. Even an idle stream then ends, and its client can authenticate again.
     pub fn until_unreadable_or_lapsed(&self) -> BoxFuture<'static, Error> {
-        let (accessor, unreadable) = (self.clone(), self.until_unreadable());
+        self.or_lapsed(self.until_unreadable())
+    }
+
+    /// Waits until the identity lapses while authentication is enabled, and returns the error that ends a waiting request.
+    pub fn until_lapsed(&self) -> BoxFuture<'static, Error> {
+        self.or_lapsed(Box::pin(std::future::pending::<Error>()))
+    }
+
+    /// Returns a future that ends with `other`, or when the identity lapses.
+    pub(crate) fn or_lapsed(&self, other: BoxFuture<'static, Error>) -> BoxFuture<'static, Error> {
         if !matches!(self.principal(), Principal::User { .. }) {
-            return unreadable;
+            return other;
         }
+        let accessor = self.clone();
         Box::pin(async move {
             tokio::select! {
                 biased;
-                error = unreadable => error,
-                () = accessor.until_lapsed() => Error {
+                error = other => error,
+                () = accessor.wait_for_lapse() => Error {
                     reason: Reason::Denied(Denial::BadToken),
                     outcome: Outcome::Read,
                 },
@@ -202,7 +212,7 @@ impl Accessor {
         })
     }
 
-    async fn until_lapsed(&self) {
+    async fn wait_for_lapse(&self) {
         let mut accounts = self.shared.auth_cache.subscribe();
         let mut sign_outs = self.sign_outs().changed.subscribe();
         while self.judge(&AuthAction::SignedIn) != Some(Err(Denial::BadToken)) {

@@ -122,7 +122,7 @@ impl Election for EtcdServices {
         }
         let observer = Observer::begin(&self.accessor, &queue, deadline);
         let observer = observer.await.map_err(refused)?;
-        let state = (observer, self.accessor.until_abandoned());
+        let state = (observer, self.accessor.until_abandoned_or_lapsed());
         let changes = try_unfold(state, |(mut observer, mut unreadable)| async move {
             let change = tokio::select! {
                 biased;

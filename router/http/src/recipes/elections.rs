@@ -171,7 +171,7 @@ async fn observe(call: HttpCall<'_>, election: &str) -> Result<Streamed, Problem
         frames,
         None,
         call.shutdown,
-        call.accessor.until_abandoned(),
+        call.accessor.until_abandoned_or_lapsed(),
         observer,
     ))
 }

@@ -152,7 +152,7 @@ async fn watch(call: HttpCall<'_>, group: &str) -> Result<Streamed, Problem> {
         frames,
         None,
         call.shutdown,
-        call.accessor.until_abandoned(),
+        call.accessor.until_abandoned_or_lapsed(),
         watch,
     ))
 }

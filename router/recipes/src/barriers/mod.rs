@@ -134,8 +134,13 @@ pub async fn wait(
 ) -> Result<Revision, Error> {
     let closed = inside(barrier, "closed");
     let mut mirror = Mirror::open(accessor, &closed, deadline).await?;
+    let mut lapsed = accessor.until_lapsed();
     while mirror.keys().contains_key(&closed) {
-        let changed = timeout_at(until, mirror.next()).await;
+        let changed = tokio::select! {
+            biased;
+            error = &mut lapsed => return Err(error.into()),
+            changed = timeout_at(until, mirror.next()) => changed,
+        };
         changed.map_err(|_| Error::Late("the barrier is closed"))??;
     }
     Ok(mirror.revision())
@@ -312,6 +317,7 @@ impl Party {
             biased;
             started = self.await_round(parties, until, deadline) => started?,
             error = renewals => return Err(error),
+            error = self.accessor.until_lapsed() => return Err(error.into()),
         };
         match started {
             Some(revision) => self.alive().await.map(|()| revision),
@@ -521,9 +527,11 @@ async fn finish_round(
     let after = accessor.granted(deadline).await?;
     let mut own = RangeChanges::of_key(accessor, key, after, deadline).await?;
     let mut drained = wait_until_drained(accessor, &prefix, left);
+    let mut lapsed = accessor.until_lapsed();
     loop {
         tokio::select! {
             biased;
+            error = &mut lapsed => return Err(error.into()),
             revision = drained.turn() => return revision.ok_or_else(stopping),
             changed = own.next() => drop(changed?),
             () = tokio::time::sleep_until(until) => return Err(Error::LeftEarly),
@@ -552,8 +560,13 @@ async fn watch_parties(
     let visit = |item: Item| parties.load(&item.key, &item.record.unwrap_or_default());
     let (mut revision, mut changes) =
         RangeChanges::after_scan(accessor, prefix, deadline, visit).await?;
+    let mut lapsed = accessor.until_lapsed();
     while !parties.is_empty() {
-        let changed = timeout_at(until, changes.next()).await;
+        let changed = tokio::select! {
+            biased;
+            error = &mut lapsed => return Err(error.into()),
+            changed = timeout_at(until, changes.next()) => changed,
+        };
         let (at, events) = changed.map_err(|_| Error::LeftEarly)??;
         revision = at;
         for event in events {

@@ -334,6 +334,7 @@ impl QueueAttempt {
         let mut due = Instant::now() + KEEP_ALIVE_MIN;
         let late = OptionFuture::from(until.map(sleep_until));
         tokio::pin!(late);
+        let mut lapsed = self.accessor.until_lapsed();
         loop {
             tokio::select! {
                 turn = waiting.turn() => return match turn {
@@ -347,6 +348,7 @@ impl QueueAttempt {
                 () = sleep_until(due) => {
                     due = Instant::now() + (self.alive().await? / 3).max(KEEP_ALIVE_MIN);
                 }
+                error = &mut lapsed => return Err(after_write(error).into()),
                 Some(()) = &mut late => return self.time_out(None).await,
             }
         }

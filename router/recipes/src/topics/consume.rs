@@ -307,6 +307,7 @@ pub async fn fetch(
         let turn = free.map_or(until, |free| free.min(until));
         tokio::select! {
             changed = watched.next(consumer.next) => changed?,
+            error = accessor.until_lapsed() => return Err(error.into()),
             () = sleep_until(turn) => {}
             () = stop_waiting.cancelled() => return Ok(none),
         }

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
 use caucus_tests::process::run_at;
-use caucus_tests::wait::LIMIT;
+use caucus_tests::wait::{LIMIT, wait_until};
 use caucus_tests::{DevCluster, Options};
 use serde_json::{Value, json};
 
@@ -79,10 +79,14 @@ fn assert_status(cluster: &DevCluster, (name, value): &Credentials, expected: u1
 struct Watch(BufReader<TcpStream>);
 
 impl Watch {
-    fn open(cluster: &DevCluster, node: u32, (name, value): &Credentials) -> Watch {
+    fn open(cluster: &DevCluster, node: u32, credentials: &Credentials) -> Watch {
+        Watch::of(cluster, node, "/v1/watch?prefix=/app/", credentials)
+    }
+
+    fn of(cluster: &DevCluster, node: u32, path: &str, (name, value): &Credentials) -> Watch {
         let mut stream = TcpStream::connect(cluster.address(node)).expect("a connection");
         stream.set_read_timeout(Some(LIMIT)).expect("a timeout");
-        let request = format!("GET /v1/watch?prefix=/app/ HTTP/1.0\r\n{name}: {value}\r\n\r\n");
+        let request = format!("GET {path} HTTP/1.0\r\n{name}: {value}\r\n\r\n");
         stream.write_all(request.as_bytes()).expect("a request");
         let mut watch = Watch(BufReader::new(stream));
         watch.reads(" 200 ");
@@ -194,4 +198,27 @@ fn a_sign_out_ends_only_its_session_on_every_node() {
     assert_status(&cluster, &other, 200);
     as_root(&cluster, "kv put /app/a delivered");
     kept.reads("delivered");
+}
+
+#[test]
+fn the_streams_and_waits_of_a_deleted_user_end() {
+    let cluster = start(1);
+    as_root(&cluster, "role set app --readwrite /");
+    let streams = ["/v1/members/m/watch", "/v1/elections/e/observe"];
+    let mut streams = streams.map(|path| Watch::of(&cluster, 1, path, &basic("one")));
+    let acquire = ("POST", "/v1/locks/l/acquire");
+    let body = json!({ "ttl": 600, "wait": "60s" });
+    let (mut holder, mut waiter) = (cluster.client(1), cluster.client(1));
+    request_as(&mut holder, "root:secret", acquire, &body).done();
+    let has_waiter = || root_reads(&cluster, "/v1/locks/l")["waiters"][0].is_object();
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| request_as(&mut waiter, "ann:one", acquire, &body).status);
+        wait_until("the waiter to enter the queue", LIMIT, has_waiter);
+        as_root(&cluster, "user delete ann");
+        assert_eq!(waiting.join().expect("a response"), 401);
+    });
+    wait_until("the waiter to leave the queue", LIMIT, || !has_waiter());
+    for stream in &mut streams {
+        stream.reads("not_signed_in");
+    }
 }
