@@ -9,6 +9,7 @@
 //! | another one, without keys | only if it has no owner and is not a ZooKeeper session | the same |
 //!
 //! A key is attached to another user's lease only if the owner may write that key, so the owner can still revoke the lease.
+//! Revoking a ZooKeeper session is also subject to the ACLs of its znodes' parents.
 //!
 //! The check reads the lease before the operation is sent. The operation is bound to the checked grant, because the ID
 //! may be granted again meanwhile (`router/protocols/ownership.md`).
@@ -315,6 +316,10 @@ impl Accessor {
             grant = Some(checked.of(id)?);
         }
         self.check_effect(|| StoreEffect::Removes)?;
+        let denial = Box::pin(self.session_denial(id, deadline)).await;
+        if let Some(denial) = denial.map_err(|error| crate::not_applied(error.reason))? {
+            return Err(crate::not_applied(Reason::Denied(denial)).into());
+        }
         self.revoke_allowed(id, grant, deadline).await
     }
 
@@ -336,6 +341,9 @@ impl Accessor {
                 if !self.may_use(&lease, &Use::Revoke, deadline).await? {
                     return Ok(());
                 }
+            }
+            if Box::pin(self.session_denial(id, deadline)).await?.is_some() {
+                return Ok(());
             }
             self.revoke_allowed(id, grant, deadline).await.map(drop)
         };

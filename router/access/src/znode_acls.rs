@@ -2,6 +2,7 @@
 //!
 //! A record carries its ACL, so each read is checked on its result. The check of any other key's record is one branch.
 
+mod lease;
 mod txn;
 mod watch;
 
@@ -185,8 +186,13 @@ impl Accessor {
 
     /// Whether ACLs can remove something from the result of a read, which the principal then cannot share with others.
     pub(crate) fn is_subject_to_acls(&self, action: AuthAction<'_>) -> bool {
-        matches!(action, AuthAction::Range(_, start, end) if covers_trees(start, end))
-            && !self.bypasses_acls()
+        matches!(action, AuthAction::Range(_, start, end) if self.may_omit_znodes(start, end))
+    }
+
+    /// Whether a listing of the range `[start, end)` can omit znodes, which only a separate count then includes.
+    #[inline]
+    pub fn may_omit_znodes(&self, start: &[u8], end: &[u8]) -> bool {
+        covers_trees(start, end) && !self.bypasses_acls()
     }
 
     /// Returns `None` if the principal bypasses ACLs. A user has the identities of a SASL connection from its address.

@@ -96,10 +96,13 @@ async fn many(
         Ok(limit) if limit > 0 && (in_order || cuts_first(&range_read)) => limit.saturating_add(1),
         Ok(_) | Err(_) => usize::MAX,
     };
-    // A read of the whole range needs no separate count.
-    let is_whole = wanted == usize::MAX && range_read.filter.is_none() && !request.count_only;
-    let by_value = range_read.target() == Target::Value;
     let span = range_read.span.clone().unwrap_or_default();
+    // A read of the whole range needs no separate count.
+    let is_whole = wanted == usize::MAX
+        && range_read.filter.is_none()
+        && !request.count_only
+        && !accessor.may_omit_znodes(&span.start, &span.end);
+    let by_value = range_read.target() == Target::Value;
     let pin = || accessor.pin(moment.revision());
     let mut listing = Listing {
         start: span.start,

@@ -59,6 +59,34 @@ fn only_root_copies_a_protected_znode_while_authentication_is_disabled() {
 }
 
 #[test]
+fn revoking_a_session_requires_permission_to_delete_its_znodes() {
+    let cluster = DevCluster::start(Options::nodes(1));
+    let mut http = cluster.client(1);
+    run(async {
+        let (mut open, mut protected) = (session(&cluster).await, session(&cluster).await);
+        let parent = create_for("/parent", 0, ("ip", "127.0.0.0/8"));
+        call(&mut protected, parent).await.unwrap();
+        call(&mut protected, create("/parent/lock", 1))
+            .await
+            .unwrap();
+        call(&mut open, create("/lock", 1)).await.unwrap();
+        let lease = |client: &Client| format!("/v1/leases/{:016x}", client.session().session);
+        http.delete(&lease(&protected))
+            .assert_problem(403, "permission_denied");
+        let id = json!({"ID": protected.session().session.to_string()});
+        let response = http.post("/v3/lease/revoke", &id);
+        assert_eq!(response.status, 403, "{}", response.text());
+        http.delete(&lease(&open)).done();
+        let exists = |path: &str| Request::Exists(read(path));
+        call(&mut protected, exists("/parent/lock")).await.unwrap();
+        assert_eq!(
+            call(&mut protected, exists("/lock")).await,
+            Err(Code::NoNode)
+        );
+    });
+}
+
+#[test]
 fn a_deleted_tree_is_empty_for_a_connected_client() {
     let cluster = DevCluster::start(Options::nodes(1));
     let mut http = cluster.client(1);

@@ -264,6 +264,20 @@ async fn an_open_cluster_shows_protected_znodes_only_to_their_owner_and_to_root(
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_count_of_a_range_includes_omitted_znodes() {
+    let node = TreeNode::start(AccessPolicy::default()).await;
+    let count = |text: &str| -> u64 {
+        let (_, rest) = text.split_once(r#""count":""#).expect("a count");
+        rest.split('"').next().unwrap().parse().unwrap()
+    };
+    for options in ["", r#", "limit": "1""#, r#", "sort_order": "DESCEND""#] {
+        let line = format!(r#"POST /v3/kv/range {{"key": "</>", "range_end": "<0>"{options}}}"#);
+        let (_, text) = node.send(ANONYMOUS, &line).await;
+        assert_eq!(count(&text), count(&node.run(&line).await), "{line}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_copy_is_complete_or_fails() {
     let node = TreeNode::start(AccessPolicy::default()).await;
     for line in COPIES.lines() {
