@@ -34,6 +34,7 @@ pub fn machine() -> (CatalogMachine, Arc<CatalogView>) {
         catalog: Catalog::new(),
         changed: ChangedRecords::default(),
         stored_accounts: 0,
+        revocations: Revocations::default(),
         view: view.clone(),
     };
     (machine, view)
@@ -47,7 +48,40 @@ pub struct CatalogMachine {
     changed: ChangedRecords,
     /// The accounts version stored in the engine.
     stored_accounts: u64,
+    revocations: Revocations,
     view: Arc<CatalogView>,
+}
+
+/// Tracks the changes that can remove access (router/protocols/revocation.md).
+#[derive(Debug, Default)]
+struct Revocations {
+    /// The accounts after the last command.
+    accounts: Accounts,
+    /// No change after this version has removed access.
+    floor: u64,
+}
+
+impl Revocations {
+    /// Starts from stored accounts, whose history is unknown.
+    fn starting_at(accounts: &Accounts) -> Revocations {
+        Revocations {
+            accounts: accounts.clone(),
+            floor: accounts.version(),
+        }
+    }
+
+    /// Records the result of a command. `is_atomic` means that no node has seen the versions that the command skips.
+    fn record(&mut self, accounts: &Accounts, is_atomic: bool) {
+        let (before, version) = (self.accounts.version(), accounts.version());
+        if version == before {
+            return;
+        }
+        let is_next = is_atomic || version == before + 1;
+        if !is_next || accounts.may_revoke(&self.accounts) {
+            self.floor = version;
+        }
+        self.accounts = accounts.clone();
+    }
 }
 
 impl StateMachine for CatalogMachine {
@@ -71,6 +105,7 @@ impl StateMachine for CatalogMachine {
         let accounts = accounts
             .map_err(|error| corrupt(&format!("failed to decode the accounts: {error}")))?;
         self.stored_accounts = accounts.version();
+        self.revocations = Revocations::starting_at(&accounts);
         self.catalog = Catalog::decode(&catalog.unwrap_or_default(), Revision(ceiling))
             .map_err(|error| corrupt(&error.to_string()))?
             .with_accounts(accounts);
@@ -94,7 +129,10 @@ impl StateMachine for CatalogMachine {
         } else {
             Vec::new()
         };
+        let is_atomic = matches!(command, Command::ChangeAccounts(_));
         let outcome = self.catalog.apply(command);
+        // A comparison per batch would miss a grant and its revocation, although another replica can publish the grant.
+        self.revocations.record(self.catalog.accounts(), is_atomic);
         if outcome.response.is_ok() && !marks.is_empty() {
             let rules = self.catalog.replay_rules();
             times::store(txn, META_TIMES, &mut self.view.times(), marks, rules);
@@ -137,6 +175,7 @@ impl StateMachine for CatalogMachine {
     }
 
     fn published(&mut self, at: Position) {
+        self.view.raise_accounts_floor(self.revocations.floor);
         self.view.publish(&self.catalog, at);
     }
 }
@@ -165,5 +204,32 @@ pub fn canonical_state(reader: &dyn Reader, storage: keys::StorageId) -> Result<
 fn corrupt(reason: &str) -> Error {
     Error::Corruption {
         context: format!("catalog: {reason}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use caucus_accounts::Change;
+
+    use super::*;
+
+    #[test]
+    fn only_revocations_and_unknown_histories_raise_the_floor() {
+        let (mut accounts, mut revocations) = (Accounts::default(), Revocations::default());
+        let add = |name: &str| Change::AddRole(name.to_owned());
+        for (changes, is_atomic, floor) in [
+            (vec![add("a")], false, 0),
+            (vec![Change::DeleteRole("a".to_owned())], true, 2),
+            (vec![add("b"), add("c")], true, 2),
+            (vec![add("d"), add("e")], false, 6),
+            (vec![add("f")], true, 6),
+        ] {
+            for change in changes {
+                accounts.apply(change).unwrap();
+            }
+            revocations.record(&accounts, is_atomic);
+            assert_eq!(revocations.floor, floor);
+        }
+        assert_eq!(Revocations::starting_at(&accounts).floor, 7);
     }
 }

@@ -39,7 +39,7 @@ pub struct CatalogView {
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     /// Publishes accounts with increasing versions.
     accounts: watch::Sender<Arc<Accounts>>,
-    /// The node's floor, which covers the accounts of every applied entry.
+    /// The node's floor, which covers every applied revocation.
     accounts_floor: OnceLock<AccountsFloor>,
     /// The state machine updates the table in place, because it is too large to copy.
     times: Mutex<TimeTable>,
@@ -75,10 +75,17 @@ impl CatalogView {
         }
     }
 
-    /// Makes every applied change of the accounts raise a floor, so that it precedes all later grants
+    /// Makes every applied revocation raise a floor, so that it precedes all later grants
     /// (router/protocols/revocation.md). Call this before the replica starts.
     pub fn announce_accounts(&self, floor: AccountsFloor) {
         self.accounts_floor.get_or_init(|| floor);
+    }
+
+    /// Raises the node's floor to a version of the accounts.
+    pub(crate) fn raise_accounts_floor(&self, version: u64) {
+        if let Some(floor) = self.accounts_floor.get() {
+            floor.raise(version);
+        }
     }
 
     /// Whether the node has heard of newer accounts than the applied ones.
@@ -147,9 +154,6 @@ impl CatalogView {
 
     /// Publishes the state in the engine to readers.
     pub(crate) fn publish(&self, catalog: &Catalog, at: Position) {
-        if let Some(floor) = self.accounts_floor.get() {
-            floor.raise(catalog.accounts().version());
-        }
         let following = catalog.accounts().following();
         let is_active = following.is_active;
         let revision = match is_active {

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use caucus_api::placement::LastGranted;
 use caucus_api::{PlacementRequestBody, RequestBody};
-use caucus_node_client::PlacementError;
-use tokio::time::{Instant, sleep};
+use caucus_node_client::{PlacementClient, PlacementError};
+use tokio::time::{Instant, sleep_until};
 
-use crate::{Denial, Router};
+use crate::{Error, Outcome, Reason};
 
-/// The pause of a request to the placement group while the node loads newer accounts.
+/// The interval at which an operation looks for newer accounts. Each poll can repeat its permission check.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(5);
 
 tokio::task_local! {
@@ -23,7 +23,7 @@ pub struct Authorization {
     /// The last version of the accounts that has allowed the operation.
     pub version: u64,
     /// Set if a later version has denied the operation, which then fails at its next rejection.
-    pub denial: Option<Denial>,
+    pub denial: Option<Reason>,
 }
 
 impl Authorization {
@@ -49,34 +49,54 @@ pub(crate) fn auth_version(body: &RequestBody) -> u64 {
     }
 }
 
-/// Returns the denial of the current operation, if it has lost its permission.
-pub(crate) fn denial() -> Option<Denial> {
+/// Returns the reason why the current operation must end, if it has lost its permission.
+pub(crate) fn denial() -> Option<Reason> {
     AUTHORIZATION.try_with(|it| it.denial.clone()).ok()?
 }
 
-impl Router {
-    /// Waits until the placement leader's accounts have allowed the current operation, if it has an authorization.
-    pub(crate) async fn confirm_authorization(
-        &self,
-        deadline: Instant,
-    ) -> Result<(), PlacementError> {
-        let placement = &self.shared.placement;
-        while current_auth_version() != 0 {
-            if let Some(denial) = denial() {
-                return Err(PlacementError::NotSent(denial.to_string()));
-            }
-            // The response raises this node's floor to the leader's.
-            let probe = PlacementRequestBody::LastGranted(LastGranted::default());
-            placement.call(probe, deadline).await?;
-            if !placement.is_outdated(current_auth_version()) {
-                break;
-            }
-            if Instant::now() >= deadline {
-                let why = "this node has not received the latest users and roles";
-                return Err(PlacementError::NotSent(why.to_owned()));
-            }
-            sleep(CATCH_UP_PAUSE).await;
+/// Whether the node has heard of a revocation that the current operation's last successful check did not cover.
+pub(crate) fn is_outdated(placement: &PlacementClient) -> bool {
+    placement.is_outdated(current_auth_version())
+}
+
+/// Waits until the current operation has been checked under the accounts that the node has heard of, or until the deadline.
+pub(crate) async fn await_check(placement: &PlacementClient, deadline: Instant) {
+    while is_outdated(placement) && denial().is_none() && Instant::now() < deadline {
+        sleep_until(deadline.min(Instant::now() + CATCH_UP_PAUSE)).await;
+    }
+}
+
+/// Waits until the placement leader's accounts have allowed the current operation, if it has an authorization.
+pub(crate) async fn confirm(
+    placement: &PlacementClient,
+    deadline: Instant,
+) -> Result<(), PlacementError> {
+    if current_auth_version() == 0 {
+        return Ok(());
+    }
+    if denial().is_none() {
+        // The response raises this node's floor to the leader's.
+        let probe = PlacementRequestBody::LastGranted(LastGranted::default());
+        placement.call(probe, deadline).await?;
+        await_check(placement, deadline).await;
+    }
+    let why = match denial() {
+        Some(reason) => reason.to_string(),
+        None if is_outdated(placement) => {
+            "this node has not received the latest users and roles".to_owned()
         }
-        Ok(())
+        None => return Ok(()),
+    };
+    Err(PlacementError::NotSent(why))
+}
+
+/// Converts the error of [`confirm`], or of a request that begins with it. `outcome` is that of a request that was sent.
+pub(crate) fn placement_failure(error: PlacementError, outcome: Outcome) -> Error {
+    match (&error, denial()) {
+        (PlacementError::NotSent(_), Some(reason)) => match outcome {
+            Outcome::Read => Error::new(reason, outcome),
+            Outcome::NotApplied | Outcome::Unknown => Error::new(reason, Outcome::NotApplied),
+        },
+        _ => Error::unavailable(error, outcome),
     }
 }

@@ -15,6 +15,18 @@ pub struct Error {
 }
 
 impl Error {
+    /// Creates an error. A denial with an unknown outcome becomes [`Reason::Unavailable`], because the clients of every
+    /// protocol take a denial as proof that nothing was applied, and some then repeat the request.
+    pub fn new(reason: Reason, outcome: Outcome) -> Error {
+        match (reason, outcome) {
+            (Reason::Denied(denial), Outcome::Unknown) => {
+                let why = format!("the write may have been applied before this denial: {denial}");
+                Error::unavailable(why, outcome)
+            }
+            (reason, _) => Error { reason, outcome },
+        }
+    }
+
     /// Treats [`Reason::Compacted`] as success, for a request whose aim is already reached or has lapsed.
     pub fn unless_compacted(self) -> Result<(), Error> {
         match matches!(self.reason, Reason::Compacted { .. }) {

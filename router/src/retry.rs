@@ -216,6 +216,10 @@ impl Retry {
             AttemptError::Failure(Failure::Rules) => {
                 RetryStep::Refresh(Epoch(0), self.next_pause())
             }
+            // The retry waits for the node's accounts, which a longer backoff would not deliver any sooner.
+            AttemptError::Failure(failure) if failure.is_outdated_accounts() => {
+                RetryStep::Pause(PAUSE_MIN)
+            }
             AttemptError::Failure(_) | AttemptError::Call(CallError::Busy { .. }) => {
                 RetryStep::Pause(self.next_pause())
             }
@@ -281,7 +285,7 @@ impl Retry {
             (true, true) if planted::is(planted::UNKNOWN_TOLD_AS_FAILED) => Outcome::NotApplied,
             (true, true) => Outcome::Unknown,
         };
-        Error { reason, outcome }
+        Error::new(reason, outcome)
     }
 }
 

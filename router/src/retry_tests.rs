@@ -293,3 +293,13 @@ async fn a_full_table_fails_at_once_only_for_an_unapplied_optional_key() {
         assert_eq!(matches!(step, RetryStep::GiveUp(_)), gives_up, "{step:?}");
     }
 }
+
+#[tokio::test]
+async fn outdated_accounts_cause_no_growing_backoff() {
+    let (mut retry, now) = (Retry::new(true, 1), Instant::now());
+    for _ in 0..10 {
+        let outdated = AttemptError::Failure(Failure::outdated_accounts());
+        let step = retry.step(outdated, now, now + Duration::from_secs(5));
+        assert_eq!(step, RetryStep::Pause(PAUSE_MIN));
+    }
+}

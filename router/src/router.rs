@@ -284,7 +284,8 @@ impl Router {
         operation: Operation,
         deadline: Instant,
     ) -> Result<OperationResult, PlacementError> {
-        Box::pin(self.confirm_authorization(deadline)).await?;
+        let confirmed = crate::authorization::confirm(&self.shared.placement, deadline);
+        Box::pin(confirmed).await?;
         let question = PlacementRequestBody::Operate(Operate {
             operation: Some(operation),
         });

@@ -5,8 +5,12 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use caucus_accounts::{Access, ClusterPrivilege};
+use caucus_api::Failure;
 use caucus_api::shard::Txn;
-use caucus_router::{Authorization, BatchOpResponse, Denial, Error, Op, Outcome, Reason};
+use caucus_api::txn::has_changed;
+use caucus_router::{
+    Authorization, BatchOpResponse, Denial, Error, Op, Outcome, Reason, Transacted,
+};
 use caucus_sync::Backoff;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -29,7 +33,6 @@ pub(crate) struct CheckedTxn {
     txn: Option<Box<Txn>>,
     /// The version that the cache enforced before the first check.
     version: u64,
-    outcome: Outcome,
 }
 
 impl Accessor {
@@ -64,10 +67,16 @@ impl Accessor {
         })
     }
 
-    /// Checks an admitted action again.
+    /// Checks an admitted action again. The loss of [`ALL_KEYS`] alone is a retryable error.
     #[inline]
-    pub(crate) fn denial_of(&self, action: &AuthAction<'_>) -> Option<Denial> {
-        self.judge(action)?.err()
+    pub(crate) fn denial_of(&self, action: &AuthAction<'_>) -> Option<Reason> {
+        Some(match (self.judge(action)?.err()?, action) {
+            // The request's own keys are unknown here, and may still be permitted. A retry checks them.
+            (Denial::NoRight(_), AuthAction::Range(Access::ReadWrite, [], [])) => {
+                Reason::Busy(Failure::OUTDATED_ACCOUNTS.to_owned())
+            }
+            (denial, _) => Reason::Denied(denial),
+        })
     }
 
     /// Fails if the principal has lost the permission for a read whose result is about to be returned. The result's frames have
@@ -80,12 +89,8 @@ impl Accessor {
         if self.is_behind() {
             self.catch_up(action, deadline).await?;
         }
-        self.denial_of(&action).map_or(Ok(()), |denial| {
-            Err(Error {
-                reason: Reason::Denied(denial),
-                outcome: Outcome::Read,
-            })
-        })
+        let denial = self.denial_of(&action);
+        denial.map_or(Ok(()), |reason| Err(Error::new(reason, Outcome::Read)))
     }
 
     /// Like [`check_result`](Self::check_result), for the read of one key.
@@ -110,7 +115,7 @@ impl Accessor {
     pub(crate) fn authorized_while<F: Future>(
         &self,
         mut checked: Option<u64>,
-        denial: impl Fn() -> Option<Denial>,
+        denial: impl Fn() -> Option<Reason>,
         mut work: Pin<&mut F>,
     ) -> impl Future<Output = F::Output> {
         let mut authorization = Authorization {
@@ -145,32 +150,30 @@ impl Accessor {
 
     /// Call this before the transaction's first check.
     pub(crate) fn checked_txn(&self, txn: &Txn) -> CheckedTxn {
-        let is_write = AuthAction::Txn(txn).is_write();
         CheckedTxn {
             version: self.shared.auth_cache.enforced(),
             txn: self.copy_for_checks(txn),
-            outcome: if is_write {
-                Outcome::Unknown
-            } else {
-                Outcome::Read
-            },
         }
     }
 
     /// Runs a transaction as both a change and a read, because a group can evaluate it without a revision.
-    pub(crate) async fn authorized_txn_work<T>(
+    pub(crate) async fn authorized_txn_work(
         &self,
         checked: CheckedTxn,
-        work: Pin<&mut impl Future<Output = Result<T, Error>>>,
-    ) -> Result<T, Error> {
+        work: Pin<&mut impl Future<Output = Result<Transacted, Error>>>,
+    ) -> Result<Transacted, Error> {
         let action = checked.txn.as_deref().map_or(ALL_KEYS, AuthAction::Txn);
         let version = checked.version;
         let denial = || self.denial_of(&action);
         let done = self.authorized_while(Some(version), denial, work).await?;
-        if version != self.shared.auth_cache.enforced() || self.is_behind() {
+        let is_outdated = version != self.shared.auth_cache.enforced() || self.is_behind();
+        // A transaction with an effect has passed the check after its grant, so it precedes the revocation. That also holds
+        // for a replayed result, which is the one of the first execution.
+        let has_effect = || done.done.problem.is_none() && has_changed(&done.done.responses);
+        if is_outdated && !has_effect() {
             let deadline = Instant::now() + self.options().timeout;
             let allowed = self.check_result(action, deadline).await;
-            let outcome = checked.outcome;
+            let outcome = Outcome::NotApplied;
             allowed.map_err(|error| Error { outcome, ..error })?;
         }
         Ok(done)

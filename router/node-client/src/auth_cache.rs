@@ -256,8 +256,10 @@ impl AuthCache {
         {
             return self.set_enforced(satisfied);
         }
-        let mut accounts = before.map_or_else(Accounts::default, |before| before.accounts.clone());
+        let before = before.as_ref().map(|before| &before.accounts);
+        let mut accounts = before.cloned().unwrap_or_default();
         accounts.take(delta);
+        let may_revoke = before.is_none_or(|before| accounts.may_revoke(before));
         let known = AuthSnapshot {
             accounts,
             permissions: RwLock::default(),
@@ -266,7 +268,9 @@ impl AuthCache {
         };
         self.shared.known.store(Some(Arc::new(known)));
         self.set_enforced(satisfied.max(version));
-        self.shared.floor.raise(version);
+        if may_revoke {
+            self.shared.floor.raise(version);
+        }
         self.shared.changed.send_replace(());
     }
 
@@ -354,6 +358,22 @@ mod tests {
         sleep(PAUSE).await;
         assert!(auth_cache.refresh(Instant::now() + WAIT).await);
         assert!(!auth_cache.is_behind());
+    }
+
+    #[test]
+    fn only_the_first_response_and_revocations_raise_the_floor() {
+        let (accounts, floor) = (Mutex::default(), AccountsFloor::default());
+        let source: AccountsSource = Arc::new(|_, _| Box::pin(async { Ok(Bytes::new()) }));
+        let auth_cache = AuthCache::with_floor(source, floor.clone());
+        for name in ["a", "b"] {
+            add(&accounts, name);
+            auth_cache.take(accounts.lock().unwrap().delta(0), 0);
+        }
+        assert_eq!((floor.get(), auth_cache.enforced()), (1, 2));
+        let mut accounts = accounts.into_inner().unwrap();
+        accounts.apply(Change::DeleteUser("a".to_owned())).unwrap();
+        auth_cache.take(accounts.delta(2), 0);
+        assert_eq!((floor.get(), auth_cache.enforced()), (3, 3));
     }
 
     #[tokio::test(start_paused = true)]

@@ -24,7 +24,7 @@ use crate::completion::is_completing;
 use crate::failure_streak::TrackedKind;
 use crate::retry::{AttemptError, Retry, RetryStep};
 use crate::route::{GroupRoute, RoutingTable};
-use crate::{Error, Reason, Router, authorization, trace};
+use crate::{Error, Router, authorization, trace};
 
 /// The destination of a request.
 #[derive(Clone, Copy)]
@@ -349,14 +349,14 @@ impl Router {
                 .and_then(|sent| pollers_of(sent, body, &error));
             let is_unavailable =
                 matches!(error, AttemptError::Failure(Failure::Unavailable { .. }));
-            let denial = error.is_outdated_accounts().then(authorization::denial);
+            let is_outdated = error.is_outdated_accounts();
             retry.set_completing(is_completing());
             let mut step = retry.step(error, Instant::now(), deadline);
             if is_unavailable && let Some(refusal) = self.shared.following.load_full() {
                 step = retry.refuse_write(step, &refusal);
             }
-            if let Some(denial) = denial.flatten() {
-                step = retry.give_up(Reason::Denied(denial));
+            if is_outdated && let Some(denial) = authorization::denial() {
+                step = retry.give_up(denial);
             }
             let is_unknown = retry.is_unknown();
             let is_gone = match target {
@@ -367,6 +367,11 @@ impl Router {
                 RetryStep::GiveUp(error) => Err(RequestError::Failed(error)),
                 _ if is_gone => Err(RequestError::Stale { is_unknown }),
                 RetryStep::Redirect(leader) => Ok(leader.or(next)),
+                RetryStep::Pause(pause) if is_outdated => {
+                    sleep(pause).await;
+                    authorization::await_check(&self.shared.placement, deadline).await;
+                    Ok(next)
+                }
                 RetryStep::Pause(pause) => {
                     back_off(pause, pollers, retry, deadline).await;
                     Ok(next)

@@ -16,7 +16,7 @@ use super::RouteTarget;
 use crate::retry::Retry;
 use crate::retry_budget::REPEATS_MAX;
 use crate::watch::tests::{local_router, map};
-use crate::{Completion, Error, Op, Outcome, Reason, Router};
+use crate::{Authorization, Completion, Denial, Error, Op, Outcome, Reason, Router};
 
 const CROWD: usize = 500;
 const REPEATS: usize = REPEATS_MAX as usize;
@@ -238,4 +238,40 @@ async fn a_liveness_request_skips_no_retry_behind_a_busy_crowd() {
         attempts.push(replica.count(Request::is_liveness));
     }
     assert!(attempts[0].abs_diff(attempts[1]) <= 1, "{attempts:?}");
+}
+
+/// Sends a write whose permission was lost after its admission.
+async fn denied_write(script: LatencyScript) -> Error {
+    let (router, _) = start(script);
+    let (key, body) = (KEY, RequestBody::Write(Bytes::new()));
+    let (retry, deadline) = (Retry::new(true, 0), Instant::now() + TIMEOUT);
+    let mut write = Box::pin(router.run(&key, &body, 0, retry, deadline));
+    let authorization = Authorization {
+        version: 1,
+        denial: Some(Reason::Denied(Denial::BadToken)),
+    };
+    let poll = std::future::poll_fn(|context| authorization.scope(|| write.as_mut().poll(context)));
+    poll.await.map(drop).unwrap_err()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_is_denied_only_if_no_attempt_may_have_been_applied() {
+    let error = denied_write(|_, _| Err(Failure::outdated_accounts())).await;
+    assert_eq!(
+        (error.reason, error.outcome),
+        (Reason::Denied(Denial::BadToken), Outcome::NotApplied)
+    );
+    let error = denied_write(|_, now| match now.as_secs() {
+        0 => Err(Failure::Unavailable {
+            reason: "the leader has changed".to_owned(),
+            unknown: true,
+        }),
+        _ => Err(Failure::outdated_accounts()),
+    })
+    .await;
+    assert!(
+        matches!(&error.reason, Reason::Unavailable(why) if why.contains("denial")),
+        "{error:?}"
+    );
+    assert_eq!(error.outcome, Outcome::Unknown);
 }

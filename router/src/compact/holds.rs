@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use prost::Message;
 use tokio::time::Instant;
 
+use crate::authorization::placement_failure;
 use crate::router::unexpected_reply;
 use crate::{Error, Outcome, Reason, Router};
 
@@ -65,7 +66,7 @@ impl Router {
             let result = self
                 .operate(Operation::Holds(request.into()), deadline)
                 .await;
-            let result = result.map_err(|error| Error::unavailable(error, outcome))?;
+            let result = result.map_err(|error| placement_failure(error, outcome))?;
             let state =
                 HistoryHolds::decode(result.holds).map_err(|_| unexpected_reply(outcome))?;
             match result.refusal.as_str() {

@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::{DeadlineFn, Transacted, smallest_key};
 use crate::router::{LARGE_DELETIONS_MAX, unexpected_reply};
-use crate::{Error, IdempotencyKey, Listing, Outcome, Reason, Router};
+use crate::{Error, IdempotencyKey, Listing, Outcome, Reason, Router, authorization};
 
 /// The initial number of keys per chunk, which is halved if a chunk is too large.
 const PIECE_KEYS: usize = 5000;
@@ -121,8 +121,9 @@ impl Router {
                 });
             };
             // The task outlives the request, and with it the request's permission checks.
-            let confirmed = self.confirm_authorization(next()).await;
-            confirmed.map_err(|error| Error::unavailable(error, outcome))?;
+            let (placement, returns_values) = (&self.shared.placement, removal.previous);
+            let confirmed = authorization::confirm(placement, next()).await;
+            confirmed.map_err(|error| authorization::placement_failure(error, outcome))?;
             let progress = Arc::new(Notify::new());
             self.shared.metrics.large_deletions.increment(1.0);
             let (caller, mut response) = oneshot::channel();
@@ -143,7 +144,14 @@ impl Router {
             loop {
                 tokio::select! {
                     biased;
-                    done = &mut response => return done.map_err(stopped)?,
+                    done = &mut response => {
+                        // A chunk can delete a value that was written after a revocation.
+                        if returns_values && authorization::is_outdated(placement) {
+                            let confirmed = authorization::confirm(placement, next()).await;
+                            confirmed.map_err(|it| Error::unavailable(it, Outcome::Unknown))?;
+                        }
+                        return done.map_err(stopped)?;
+                    }
                     () = sleep_until(next()) => break,
                     () = progress.notified() => {}
                 }

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use caucus_api::shard::{TxnDone, Unit, Write};
+use caucus_api::txn::has_changed;
 use caucus_api::{Failure, ReplyBody, WriteAction};
 use caucus_metrics::overload::{RequestQueue, ShedCause};
 use prost::Message;
@@ -13,7 +14,6 @@ use tokio::time::Instant;
 
 use super::TxnCoordinator;
 use crate::write::job::WriteJob;
-use crate::write::no_op::has_changed;
 
 impl TxnCoordinator {
     /// Serves a read-only transaction. With `unsure`, the transaction may turn out to write, which the reply then

@@ -4,8 +4,8 @@
 //! only a prediction, and adds almost no cost to writes that do change something. After a no-op verdict, the caller
 //! confirms it with a snapshot read at a previously granted revision.
 
-use caucus_api::shard::{OpResponse, Prepare, Txn, Write};
-use caucus_api::{TxnOpResponse, WriteAction};
+use caucus_api::WriteAction;
+use caucus_api::shard::{Prepare, Txn, Write};
 use caucus_engine::Reader;
 use caucus_ring::VnodeRanges;
 use caucus_state::ReplicaView;
@@ -102,19 +102,4 @@ fn would_write(tree: &Txn, view: &View<'_>) -> Result<bool, ExecError> {
         true => txn::path(tree, &txn::holds(tree, &txn::survey(tree, view)?)),
     };
     txn::would_write(tree, &path, view)
-}
-
-/// Whether a transaction changed anything, judging by its responses.
-pub(crate) fn has_changed(responses: &[OpResponse]) -> bool {
-    responses.iter().any(|response| match &response.response {
-        Some(
-            TxnOpResponse::Placed(_)
-            | TxnOpResponse::Changed(_)
-            | TxnOpResponse::Sequenced(_)
-            | TxnOpResponse::Znodes(_)
-            | TxnOpResponse::Lease(_),
-        ) => true,
-        Some(TxnOpResponse::Removed(removed)) => removed.count > 0,
-        Some(TxnOpResponse::Ranged(_)) | None => false,
-    })
 }

@@ -288,7 +288,7 @@ fn after_execution(txn: &Txn, Error { reason, outcome }: Error) -> Error {
     } else {
         Outcome::Unknown
     };
-    Error { reason, outcome }
+    Error::new(reason, outcome)
 }
 
 /// Returns the znodes whose data the reads of a transaction have returned.

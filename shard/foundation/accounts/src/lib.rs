@@ -36,6 +36,7 @@ mod permissions;
 mod quotas;
 mod refusal;
 mod restores;
+mod revocation;
 mod state;
 
 #[cfg(test)]

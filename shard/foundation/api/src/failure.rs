@@ -11,8 +11,6 @@ const OVERLOADED: &str = "the group is overloaded";
 const COMPACTED: &str = "the revision was compacted";
 /// The end of the cause in [`Failure::leader_short_of_space`]. It is sent between nodes, so the text must not change.
 const SHORT_OF_SPACE: &str = "is short of disk space and is transferring its leadership";
-/// The cause in [`Failure::outdated_accounts`]. It is sent between nodes, so the text must not change.
-const OUTDATED_ACCOUNTS: &str = "users or roles have changed during the request";
 
 /// The failure of a request to a group.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -82,6 +80,9 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// The cause in [`Failure::outdated_accounts`]. It is sent between nodes, so the text must not change.
+    pub const OUTDATED_ACCOUNTS: &str = "users or roles have changed during the request";
+
     /// The node cannot start a long listing before its deadline.
     pub fn too_many_listings() -> Failure {
         Failure::Busy(LISTINGS.to_owned())
@@ -114,19 +115,19 @@ impl Failure {
 
     /// The node knows of newer accounts than those that have authorized the request.
     pub fn outdated_accounts() -> Failure {
-        Failure::Busy(OUTDATED_ACCOUNTS.to_owned())
+        Failure::Busy(Failure::OUTDATED_ACCOUNTS.to_owned())
     }
 
     /// Whether this is [`Failure::outdated_accounts`]. A retry must be authorized again.
     pub fn is_outdated_accounts(&self) -> bool {
-        matches!(self, Failure::Busy(cause) if cause == OUTDATED_ACCOUNTS)
+        matches!(self, Failure::Busy(cause) if cause == Failure::OUTDATED_ACCOUNTS)
     }
 
     /// Returns the error message for the text of a [`Failure::Busy`].
     pub fn busy_message(cause: &str) -> String {
         if cause == COMPACTED {
             "the revision was compacted during the read; retry the request".to_owned()
-        } else if cause.ends_with(SHORT_OF_SPACE) || cause == OUTDATED_ACCOUNTS {
+        } else if cause.ends_with(SHORT_OF_SPACE) || cause == Failure::OUTDATED_ACCOUNTS {
             format!("{cause}; retry the request")
         } else {
             format!("too many requests are waiting: {cause}")

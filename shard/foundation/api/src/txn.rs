@@ -9,7 +9,7 @@ use crate::shard::operation::Operation;
 use crate::shard::{
     self, Change, Compare, LeaseStep, Place, Put, RangeRead, Remove, Sequence, Span, Txn,
 };
-use crate::{ConditionKind, LeaseStepKind};
+use crate::{ConditionKind, LeaseStepKind, TxnOpResponse};
 
 /// A transaction builder. Operations go into the `then` branch until [`otherwise`](Self::otherwise) is called.
 #[derive(Debug, Clone, Default)]
@@ -319,6 +319,21 @@ pub fn reads_only(txn: &Txn) -> bool {
 /// Returns whether the transaction modifies state exactly when all of its compares hold.
 pub fn changes_if_all_hold(txn: &Txn) -> bool {
     !txn.compares.is_empty() && txn.then.iter().any(always_changes) && all_read(&txn.otherwise)
+}
+
+/// Whether a transaction changed anything, judging by its responses.
+pub fn has_changed(responses: &[shard::OpResponse]) -> bool {
+    responses.iter().any(|response| match &response.response {
+        Some(
+            TxnOpResponse::Placed(_)
+            | TxnOpResponse::Changed(_)
+            | TxnOpResponse::Sequenced(_)
+            | TxnOpResponse::Znodes(_)
+            | TxnOpResponse::Lease(_),
+        ) => true,
+        Some(TxnOpResponse::Removed(removed)) => removed.count > 0,
+        Some(TxnOpResponse::Ranged(_)) | None => false,
+    })
 }
 
 fn all_read<'o>(operations: impl IntoIterator<Item = &'o shard::Operation>) -> bool {

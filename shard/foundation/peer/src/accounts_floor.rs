@@ -1,4 +1,4 @@
-//! The highest accounts version that a node knows to exist, which links announce ahead of their frames
+//! The version of the last revocation that a node knows of, which links announce ahead of their frames
 //! (router/protocols/revocation.md).
 
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use prost::Message;
 
 use crate::{Frame, Service};
 
-/// The highest committed version of users and roles that a node has heard of. Clones share the number.
+/// The highest version of users and roles that may have removed access, as far as a node has heard. Clones share the number.
 ///
 /// Invariant: a node that receives a frame has at least the floor that the sender had when it queued that frame.
 #[derive(Debug, Clone, Default)]
@@ -35,7 +35,7 @@ impl AccountsFloor {
         self.0.version.get()
     }
 
-    /// Records that a version is committed.
+    /// Records that a committed version may have removed access.
     pub fn raise(&self, version: u64) {
         if self.get() < version {
             self.0.version.raise(version);

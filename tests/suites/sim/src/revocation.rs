@@ -13,7 +13,7 @@ use caucus_api::txn::TxnBuilder;
 use caucus_node::NodeSettings;
 use caucus_ring::Revision;
 use caucus_router::watch::{End, WatchSpec, WatchUpdate};
-use caucus_router::{Error, LeaseError, Op, Reason};
+use caucus_router::{Error, LeaseError, Op, Outcome, Reason};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
@@ -150,11 +150,13 @@ async fn try_administration(client: Accessor, lease: u64) -> Vec<NamedResult> {
 #[track_caller]
 fn assert_denied(results: &[NamedResult]) {
     for (name, result) in results {
-        let reason = result.as_ref().map_err(|error| &error.reason);
-        assert!(
-            matches!(reason, Err(Reason::Denied(_))),
-            "{name}: {result:?}"
-        );
+        let is_denied = result.as_ref().is_err_and(|error| match &error.reason {
+            Reason::Denied(_) => true,
+            // The denial has followed an attempt without a response.
+            Reason::Unavailable(why) => error.outcome == Outcome::Unknown && why.contains("denial"),
+            _ => false,
+        });
+        assert!(is_denied, "{name}: {result:?}");
     }
 }
 
@@ -513,4 +515,62 @@ fn changes_of_accounts_neither_fail_nor_repeat_nor_stall_other_requests() {
         let slowest = case.finish(client);
         assert!(slowest < Duration::from_millis(500), "{slowest:?}");
     }
+}
+
+/// Each client writes until its first error, so the deletion meets transactions in every phase.
+#[test]
+fn a_transaction_with_an_effect_is_never_denied() {
+    let mut case = RevocationCase::with_authentication(3, 3);
+    let mut clients = Vec::new();
+    for host in 0..HOSTS {
+        let ann = case.sign_in(host, "ann");
+        for directory in 0..DIRECTORIES {
+            let (ann, name) = (ann.clone(), format!("host{host}"));
+            let client = case.start(host, async move {
+                let (first, mut successes) = (key(directory, &name), 0_u64);
+                let second = key(DIRECTORIES + directory, &name);
+                loop {
+                    let txn = TxnBuilder::new().put(&first, put(""));
+                    match ann
+                        .execute(txn.put(&second, put("")), None, deadline())
+                        .await
+                    {
+                        Ok(_) => successes += 1,
+                        Err(error) => return (first, successes, error),
+                    }
+                }
+            });
+            clients.push(client);
+        }
+    }
+    case.world.wait(200, |_| false);
+    case.change(FRONT, Change::DeleteUser("ann".to_owned()));
+    for client in &clients {
+        let (key, successes, error) = case.finish(client);
+        assert!(matches!(error.reason, Reason::Denied(_)), "{error:?}");
+        let system = case.system(FRONT);
+        let writes = case.call(FRONT, async move { version(&system, key).await });
+        assert_eq!(writes, Ok(successes));
+    }
+}
+
+#[test]
+fn a_user_who_is_narrowed_to_a_prefix_is_not_denied_inside_it() {
+    let mut case = RevocationCase::with_authentication(3, 3);
+    let binding = |role: &str| RoleBinding {
+        user: "admin".to_owned(),
+        role: role.to_owned(),
+    };
+    case.change(0, Change::GrantRole(binding("ann")));
+    let admin = case.sign_in(FRONT, "admin");
+    case.pause(FRONT);
+    case.change(0, Change::RevokeRole(binding("root")));
+    let results = case.start(FRONT, async move {
+        let first = write(&admin, key(0, "own")).await;
+        (first, write(&admin, key(0, "own")).await)
+    });
+    case.resume(FRONT, 0);
+    let (first, retry) = case.finish(&results);
+    assert!(first.as_ref().is_err_and(Error::is_transient), "{first:?}");
+    assert_eq!(retry, Ok(()));
 }
