@@ -50,7 +50,7 @@ pub(crate) fn refusal(config: &ValidatedConfig, now_s: i64) -> Option<String> {
     Some(format!(
         "{cause}, and {} and the directories of the other initial nodes hold no data: check their mounts and node.data_dir; \
          if other nodes still have the data, run `caucus rejoin --seed HOST:PORT`; \
-         for a new, empty cluster, run `caucus init` again, or set CAUCUS_CLUSTER_CREATE_BEFORE={} on each initial node",
+         for a new, empty cluster, use a new secret file from `caucus init`, or set CAUCUS_CLUSTER_CREATE_BEFORE={} on each initial node",
         config.node.data_dir.display(),
         soon.unwrap_or_default()
     ))
