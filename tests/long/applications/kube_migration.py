@@ -122,7 +122,7 @@ def events(options: argparse.Namespace, release: Release, directory: pathlib.Pat
     if not (flag := re.search(r"--etcd-servers-overrides='(.+?)'", guide)):
         raise Failed("the migration guide has no --etcd-servers-overrides")
     with new_etcd(options, directory) as etcd, Cluster("caucus", directory, options.caucus) as store:
-        override = re.sub(r"10\.0\.0\.(\d):7400", lambda found: store.endpoints[int(found[1]) - 1], flag[1])
+        override = re.sub(r"https://10\.0\.0\.(\d):7400", lambda found: f"http://{store.endpoints[int(found[1]) - 1]}", flag[1])
         server = ApiServer(release, store, MEMORY_GIB)
         server.etcd_servers, server.flags = etcd, [f"--etcd-servers-overrides={override}"]
         with server:

@@ -253,13 +253,22 @@ fn doctor_reports_refused_requests() {
 #[test]
 fn the_pre_upgrade_hook_refuses_a_running_cluster_below_the_floor() {
     let floor = FormatLevel::FLOOR.number();
+    let dir = tempfile::tempdir().unwrap();
+    let secret = dir.path().join("cluster.secret").display().to_string();
+    feed(&mut command(&format!("secret create --file {secret}")), b"").succeeds();
     let pre_upgrade = |level: u32| {
         let node = scripted_node(&format!(
-            r#"/v1/cluster {{"cluster_id": "ab", "level": {level}}}"#
+            r#"/v1/auth {{"enabled": false}}
+            /v1/cluster {{"cluster_id": "ab", "level": {level}}}"#
         ));
-        let options = "--statefulset=db --replicas=3 --replication=3 --skip-quorum-check";
-        let target = format!("--endpoints={node} --probes={node} --password-file=absent");
+        let options =
+            "--statefulset=db --replicas=3 --replication=3 --skip-quorum-check --open=clients";
+        let endpoint = node.replace("http://", "https://");
+        let target = format!(
+            "--endpoints={endpoint} --secret={secret} --probes={node} --password-file=absent"
+        );
         let mut hook = command(&format!("hook pre-upgrade {options} {target}"));
+        hook.env("CAUCUS_NODE_DATA_DIR", dir.path());
         feed(hook.env("CAUCUS_NODE_ID", "1"), b"")
     };
     pre_upgrade(floor).succeeds();

@@ -30,12 +30,17 @@ impl Operator {
 
     /// Runs `caucus init`, and starts the nodes. Node N reads the copy `N.secret`.
     fn with_nodes(count: u16) -> Operator {
+        Operator::initialized(count, "")
+    }
+
+    /// Like [`Operator::with_nodes`], with options of `caucus init`.
+    fn initialized(count: u16, options: &str) -> Operator {
         let mut operator = Operator::new();
         let base = free_base(count.into());
         let addresses =
             Vec::from_iter((0..count).map(|index| format!("127.0.0.1:{}", base + 10 * index)));
         operator
-            .run(&format!("init {}", addresses.join(",")))
+            .run(format!("init {} {options}", addresses.join(",")).trim())
             .succeeds();
         for node in 1..=count {
             operator.deliver(node);
@@ -351,4 +356,46 @@ fn a_standby_or_a_restore_of_an_open_cluster_stays_closed() {
     assert_eq!(standby.run("auth status -o json").json()["enabled"], true);
     standby.run("follow promote --yes").succeeds();
     assert_closed(&standby);
+}
+
+#[test]
+fn an_application_keeps_its_certificate_across_a_failover_and_a_rotation() {
+    let primary = Operator::with_cluster(1);
+    let secret = primary.path("cluster.secret").display().to_string();
+    let standby = Operator::initialized(1, &format!("--client-ca-of {secret}"));
+    standby.run("cluster status --wait").succeeds();
+    let url = |operator: &Operator| {
+        let nodes = operator.run("node list -o json").json();
+        format!(
+            "https://{}",
+            nodes["nodes"][0]["client_address"].as_str().unwrap()
+        )
+    };
+    primary
+        .run("credentials app --readwrite /app/ --dir app")
+        .succeeds();
+    primary.run_with("app", "kv put /app/a 1").succeeds();
+    let follow = format!(
+        "follow caucus --from {} --from-secret {secret} --wait",
+        url(&primary)
+    );
+    standby.run(&follow).succeeds();
+    standby.run("follow promote --yes").succeeds();
+    let put = format!("kv put /app/a 2 --endpoints {}", url(&standby));
+    primary.run_with("app", &put).succeeds();
+    wait_until("the roles to reverse", Duration::from_secs(60), || {
+        primary.run_with("app", "kv get /app/a").stdout.trim() == "2"
+    });
+
+    let rotate = format!("secret rotate --client-ca-of {secret}");
+    standby.run(&rotate).fails(2, &["not in a rotation"]);
+    primary.run("secret rotate").succeeds();
+    standby.run(&rotate).succeeds();
+    assert_eq!(
+        primary.run("secret ca").succeeds(),
+        standby.run("secret ca").succeeds()
+    );
+    standby.deliver(1);
+    standby.run("secret status --wait").succeeds();
+    primary.run_with("app", &put).succeeds();
 }

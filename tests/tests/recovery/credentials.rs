@@ -22,38 +22,30 @@ fn restart(site: &mut Site, node: u32) {
 }
 
 #[test]
-fn a_temporary_certificate_resets_the_root_password() {
+fn a_temporary_secret_resets_the_root_password() {
     let mut site = Site::start(3, "");
     site.run("kv put /kept value").succeeds();
-    let mut runbook = Runbook::section_of(PAGE, "Lost root password");
-    runbook
-        .replace("cd /etc", "unset CAUCUS_USER CAUCUS_PASSWORD; cd /etc")
-        .replace("/etc/caucus/rescue", &site.path("rescue"))
-        .replace("https://10.0.0.3:7400", &site.url(3))
-        .replace("10.0.0.3", "127.0.0.1")
-        .replace("--new-password-from -", "--new-password-from - <<< renewed");
-    runbook.run_next(&site).succeeds();
+    fs::create_dir(site.path("rescue")).unwrap();
+    let secret = site.path("rescue/cluster.secret");
+    process::run(&["secret", "create", "--file", &secret]).succeeds();
+    let config = fs::read_to_string(site.config_file(3)).unwrap();
+    let config = format!("{config}security.secret_file = {secret:?}\n");
+    fs::write(site.config_file(3), config).unwrap();
+    restart(&mut site, 3);
 
-    site.stop(3);
-    let [ca, cert, key] =
-        ["ca.crt", "client.crt", "client.key"].map(|it| site.path(&format!("rescue/{it}")));
-    let mut config = fs::read_to_string(site.config_file(3)).unwrap();
-    for file in ["node.crt", "node.key"] {
-        // The first occurrence belongs to the client port, and the second one to the peer port.
-        config = config.replacen(&format!("certs/{file}"), &format!("rescue/{file}"), 1);
-    }
-    fs::write(
-        site.config_file(3),
-        format!("{config}tls.client_ca = {ca:?}\n"),
-    )
-    .unwrap();
-    site.spawn(3);
-    wait_until(
-        "node 3 to accept the temporary certificate",
-        2 * LIMIT,
-        || is_ready(&site, 3, &["--cacert", &ca, "--cert", &cert, "--key", &key]),
+    let options = format!(
+        "--secret {secret} --endpoints {} --cacert {}",
+        site.url(3),
+        site.ca()
     );
-    runbook.run_next(&site).succeeds();
+    Runbook::section_of(PAGE, "Lost root password")
+        .replace(
+            "caucus --secret cluster.secret",
+            &format!("unset CAUCUS_USER CAUCUS_PASSWORD; caucus {options}"),
+        )
+        .replace("--new-password-from -", "--new-password-from - <<< renewed")
+        .run_next(&site)
+        .succeeds();
 
     site.configure(3);
     restart(&mut site, 3);

@@ -97,7 +97,7 @@ def test_a_request_reaches_the_second_address_of_a_name(
     node: Cluster, is_frozen: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main() -> None:
-        async with AsyncClient("cluster.invalid:1", timeout=4) as client:
+        async with AsyncClient("cluster.localhost:1", timeout=4) as client:
             assert await client.get("second-address") is None
 
     with contextlib.closing(socket.socket()) as first:

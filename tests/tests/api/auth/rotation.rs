@@ -207,7 +207,7 @@ fn the_streams_and_waits_of_a_deleted_user_end() {
     let streams = ["/v1/members/m/watch", "/v1/elections/e/observe"];
     let mut streams = streams.map(|path| Watch::of(&cluster, 1, path, &basic("one")));
     let acquire = ("POST", "/v1/locks/l/acquire");
-    let body = json!({ "ttl": 600, "wait": "60s" });
+    let body = json!({ "ttl": 600, "wait": 60 });
     let (mut holder, mut waiter) = (cluster.client(1), cluster.client(1));
     request_as(&mut holder, "root:secret", acquire, &body).done();
     let has_waiter = || root_reads(&cluster, "/v1/locks/l")["waiters"][0].is_object();

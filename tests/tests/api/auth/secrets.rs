@@ -39,6 +39,7 @@ fn commands_do_not_print_secrets() {
         let done = run(&[
             "config",
             "check",
+            "--data-dir=/srv/data",
             "--set",
             "node.id=1",
             "--set",

@@ -90,7 +90,8 @@ fn a_planned_promotion_fails_no_request_and_keeps_the_leases() {
 fn roll_back(etcd: &mut EtcdCluster, cluster: &DevCluster) {
     etcd.destroy();
     let mut runbook = Runbook::section_of(MIGRATION_GUIDE, "Rolling back");
-    runbook.replace("10.0.0.1:7400", &cluster.address(1));
+    let endpoint = "https://10.0.0.1:7400 --cacert ca.crt --user root";
+    runbook.replace(endpoint, &format!("http://{}", cluster.address(1)));
     runbook.replace("etcdutl", &restore_program());
     runbook.replace("/var/lib/etcd-restored", &etcd.data_dir(0));
     runbook.run_next_on(cluster).succeeds();

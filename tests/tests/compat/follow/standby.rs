@@ -52,8 +52,11 @@ fn a_planned_failover_reverses_the_roles() {
         "https://10.0.0.1:7400,https://10.0.0.2:7400,https://10.0.0.3:7400",
         &first.url(1),
     );
-    runbook.replace("/etc/caucus/server-ca.crt", &first.ca());
-    runbook.replace("root:PASSWORD", &format!("root:{ROOT_PASSWORD}"));
+    let credentials = format!(
+        "--from-cacert {} --from-user root:{ROOT_PASSWORD}",
+        first.ca()
+    );
+    runbook.replace("--from-secret cluster.secret", &credentials);
     runbook.run_next(&second).succeeds();
     runbook.run_next(&second).succeeds();
 
@@ -236,8 +239,7 @@ fn fail_back(first: &DevCluster, second: &DevCluster) {
         "https://10.1.0.1:7400,https://10.1.0.2:7400,https://10.1.0.3:7400",
         &second.endpoints(),
     );
-    let credentials = "--from-cacert /etc/caucus/server-ca.crt --from-user root:PASSWORD";
-    runbook.replace(credentials, "");
+    runbook.replace("--from-secret standby.secret", "");
     let saved = runbook.run_next_on(first);
     saved.assert_stderr(
         0,
