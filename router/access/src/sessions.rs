@@ -5,12 +5,12 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aws_lc_rs::rand;
 use caucus_accounts::{Accounts, Change, EndedSessions, SessionEnd, SessionId};
 use caucus_router::{Denial, Error, Outcome, Reason};
+use caucus_sync::atomic::{AtomicU64, Ordering};
 use caucus_sync::{RwLock, watch};
 use futures::future::BoxFuture;
 use http::HeaderMap;

@@ -52,6 +52,19 @@ pub(crate) enum EndCause {
     },
 }
 
+impl EndCause {
+    /// Returns the ID of the request, and the version of the accounts that authorized it.
+    fn request(self) -> (Option<RequestId>, u64) {
+        match self {
+            EndCause::Expiry => (None, 0),
+            EndCause::Revocation {
+                request,
+                auth_version,
+            } => (request, auth_version),
+        }
+    }
+}
+
 /// The entry with which a lease began to end.
 struct FirstStep {
     revision: u64,
@@ -97,13 +110,8 @@ impl Lessor {
         deadline: Instant,
     ) -> Result<Option<RangeInclusive<u64>>, Failure> {
         let (mut by_steps, mut first_step) = (false, None);
-        let (mut request, auth_version, awaits_copies) = match cause {
-            EndCause::Expiry => (None, 0, false),
-            EndCause::Revocation {
-                request,
-                auth_version,
-            } => (request, auth_version, true),
-        };
+        let awaits_copies = !matches!(cause, EndCause::Expiry);
+        let (mut request, auth_version) = cause.request();
         let has_id = request.is_some();
         loop {
             let (first, begun) = self.plan(leases, request.is_some(), by_steps)?;

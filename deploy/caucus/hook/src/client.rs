@@ -8,7 +8,7 @@ use caucus_cli::endpoints::{ApiRequest, Endpoints, Error, connect};
 use caucus_cli::fatal::Fatal;
 use caucus_cli::request::get;
 use caucus_http_types::cluster::Cluster as ClusterState;
-use caucus_tls::{ClientFiles, Holder, Identity, Issued};
+use caucus_tls::{CertificateHolder, ClientFiles, Identity, Issued};
 use serde::de::DeserializeOwned;
 
 pub(crate) const ROOT: &str = "root";
@@ -53,7 +53,7 @@ impl HookConnection {
     pub(crate) fn connect(&self) -> Result<Endpoints, Fatal> {
         let issued = Issued {
             secret: self.secret.clone(),
-            holder: Holder::Root,
+            holder: CertificateHolder::Root,
         };
         let files = ClientFiles {
             ca: self.cacert.clone().filter(|file| file.exists()),

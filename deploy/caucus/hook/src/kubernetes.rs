@@ -13,12 +13,12 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A kind of object: the path of its API group, and its plural name.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Kind(&'static str, &'static str);
+pub(crate) struct ResourceKind(&'static str, &'static str);
 
-pub(crate) const CLAIMS: Kind = Kind("api/v1", "persistentvolumeclaims");
-pub(crate) const CONFIG_MAPS: Kind = Kind("api/v1", "configmaps");
-pub(crate) const SECRETS: Kind = Kind("api/v1", "secrets");
-pub(crate) const STATEFUL_SETS: Kind = Kind("apis/apps/v1", "statefulsets");
+pub(crate) const CLAIMS: ResourceKind = ResourceKind("api/v1", "persistentvolumeclaims");
+pub(crate) const CONFIG_MAPS: ResourceKind = ResourceKind("api/v1", "configmaps");
+pub(crate) const SECRETS: ResourceKind = ResourceKind("api/v1", "secrets");
+pub(crate) const STATEFUL_SETS: ResourceKind = ResourceKind("apis/apps/v1", "statefulsets");
 
 /// The namespace of this pod.
 pub(crate) struct Namespace {
@@ -55,19 +55,24 @@ impl Namespace {
     }
 
     /// Returns `None` if the object does not exist.
-    pub(crate) async fn get(&self, kind: Kind, name: &str) -> Result<Option<Value>, Fatal> {
+    pub(crate) async fn get(&self, kind: ResourceKind, name: &str) -> Result<Option<Value>, Fatal> {
         self.send(Method::GET, kind, name, None).await
     }
 
     /// Fails if the object exists.
-    pub(crate) async fn create(&self, kind: Kind, object: &Value) -> Result<(), Fatal> {
+    pub(crate) async fn create(&self, kind: ResourceKind, object: &Value) -> Result<(), Fatal> {
         self.send(Method::POST, kind, "", Some(object))
             .await
             .map(drop)
     }
 
     /// Sets the fields of `patch`, and keeps all others.
-    pub(crate) async fn patch(&self, kind: Kind, name: &str, patch: &Value) -> Result<(), Fatal> {
+    pub(crate) async fn patch(
+        &self,
+        kind: ResourceKind,
+        name: &str,
+        patch: &Value,
+    ) -> Result<(), Fatal> {
         self.send(Method::PATCH, kind, name, Some(patch))
             .await
             .map(drop)
@@ -76,11 +81,11 @@ impl Namespace {
     async fn send(
         &self,
         method: Method,
-        kind: Kind,
+        kind: ResourceKind,
         name: &str,
         body: Option<&Value>,
     ) -> Result<Option<Value>, Fatal> {
-        let Kind(group, plural) = kind;
+        let ResourceKind(group, plural) = kind;
         let url = format!(
             "{}/{group}/namespaces/{}/{plural}/{name}",
             self.server, self.name

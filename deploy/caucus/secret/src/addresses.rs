@@ -12,13 +12,13 @@ const HOST_NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Host {
+enum NodeHost {
     Ip(IpAddr),
     Name(String),
 }
 
-impl Host {
-    fn parse(text: &str) -> Result<Host, &'static str> {
+impl NodeHost {
+    fn parse(text: &str) -> Result<NodeHost, &'static str> {
         let bracketed = text
             .strip_prefix('[')
             .and_then(|rest| rest.strip_suffix(']'));
@@ -28,34 +28,34 @@ impl Host {
         };
         let Ok(ip) = ip.map(|ip| ip.to_canonical()) else {
             return is_host_name(text)
-                .then(|| Host::Name(text.to_ascii_lowercase()))
+                .then(|| NodeHost::Name(text.to_ascii_lowercase()))
                 .ok_or("expected a host name or an IP address, with an optional port");
         };
         if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST {
             return Err("expected the address at which clients and other nodes reach one machine");
         }
-        Ok(Host::Ip(ip))
+        Ok(NodeHost::Ip(ip))
     }
 
     /// Returns the host with `localhost` replaced by its address.
-    fn canonical(&self) -> Host {
+    fn canonical(&self) -> NodeHost {
         match self {
-            Host::Name(name) if name == "localhost" => Host::Ip(Ipv4Addr::LOCALHOST.into()),
+            NodeHost::Name(name) if name == "localhost" => NodeHost::Ip(Ipv4Addr::LOCALHOST.into()),
             other => other.clone(),
         }
     }
 
     fn is_loopback(&self) -> bool {
-        matches!(self.canonical(), Host::Ip(ip) if ip.is_loopback())
+        matches!(self.canonical(), NodeHost::Ip(ip) if ip.is_loopback())
     }
 }
 
-impl fmt::Display for Host {
+impl fmt::Display for NodeHost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Host::Ip(IpAddr::V6(ip)) => write!(f, "[{ip}]"),
-            Host::Ip(IpAddr::V4(ip)) => write!(f, "{ip}"),
-            Host::Name(name) => f.write_str(name),
+            NodeHost::Ip(IpAddr::V6(ip)) => write!(f, "[{ip}]"),
+            NodeHost::Ip(IpAddr::V4(ip)) => write!(f, "{ip}"),
+            NodeHost::Name(name) => f.write_str(name),
         }
     }
 }
@@ -77,25 +77,25 @@ fn is_host_name(text: &str) -> bool {
 }
 
 /// Parses `HOST[:PORT]`. An IPv6 address needs brackets only before a port.
-fn host_and_port(text: &str) -> Result<(Host, u16), &'static str> {
+fn host_and_port(text: &str) -> Result<(NodeHost, u16), &'static str> {
     if text.contains("://") {
         return Err("expected HOST or HOST:PORT, without a scheme");
     }
     let has_port = |(host, _): &(&str, &str)| host.ends_with(']') || !host.contains(':');
     let Some((host, port)) = text.rsplit_once(':').filter(has_port) else {
-        return Ok((Host::parse(text)?, DEFAULT_PORT));
+        return Ok((NodeHost::parse(text)?, DEFAULT_PORT));
     };
     let port = port
         .parse()
         .ok()
         .filter(|port| (1..u16::MAX).contains(port));
     let port = port.ok_or("the port must be from 1 to 65534, because peers use the next one")?;
-    Ok((Host::parse(host)?, port))
+    Ok((NodeHost::parse(host)?, port))
 }
 
 /// The validated addresses of `caucus init`.
 #[derive(Debug)]
-pub(crate) struct InitialAddresses(Vec<(Host, u16)>);
+pub(crate) struct InitialAddresses(Vec<(NodeHost, u16)>);
 
 impl InitialAddresses {
     pub(crate) fn parse(arguments: &[String]) -> Result<InitialAddresses, String> {
@@ -130,7 +130,7 @@ impl InitialAddresses {
     }
 
     pub(crate) fn nodes(&self) -> Vec<InitialNode> {
-        let node = |(host, port): &(Host, u16)| InitialNode {
+        let node = |(host, port): &(NodeHost, u16)| InitialNode {
             client: format!("{host}:{port}"),
             peer: format!("{host}:{}", port + 1),
         };
@@ -140,7 +140,7 @@ impl InitialAddresses {
     /// Whether a machine has several nodes, which then cannot find their entries by address.
     pub(crate) fn share_a_machine(&self) -> bool {
         let hosts = || self.0.iter().map(|(host, _)| host);
-        let is_shared = |host: &Host| {
+        let is_shared = |host: &NodeHost| {
             hosts()
                 .filter(|other| *other == host || other.is_loopback())
                 .count()

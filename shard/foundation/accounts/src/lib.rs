@@ -38,6 +38,7 @@ mod refusal;
 mod restores;
 mod revocation;
 mod state;
+mod validity;
 
 #[cfg(test)]
 mod tests;
@@ -49,9 +50,7 @@ pub use change::{
     AccountChanges, AtomicChanges, Change, ChangeEnvelope, ChangeOptions, FollowCommand,
     FollowEnvelope, NewRole, NewUser, PermissionRevocation, RoleBinding, UserSpec,
 };
-pub use credentials::{
-    ENDED_SESSIONS_MAX, EndedSessions, OldPassword, SessionEnd, SessionId, ValidPassword,
-};
+pub use credentials::{ENDED_SESSIONS_MAX, EndedSessions, OldPassword, SessionEnd, SessionId};
 pub use following::{EventGap, FollowerFacts, Following, Phase, RequestIdentity};
 pub use permissions::{ANONYMOUS, EffectivePermissions};
 pub use quotas::{QUOTAS_MAX, SHORT_QUOTA_LIST_MAX};
@@ -60,6 +59,7 @@ pub use restores::{RestoreRunStep, RestoreStart, Restores};
 pub use state::{
     Access, Accounts, AccountsDelta, ClusterPrivilege, Permission, Quota, Role, User, UserLimits,
 };
+pub use validity::ValidPassword;
 
 /// The name of the superuser and of its role.
 pub const ROOT: &str = "root";

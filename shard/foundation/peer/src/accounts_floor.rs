@@ -23,7 +23,7 @@ struct Inner {
 /// The body of a ping that announces a floor. Release 0.6.0 ignores the field, and tags 1 and 2 belong to the check of the
 /// recipient.
 #[derive(Clone, PartialEq, Message)]
-struct Announcement {
+struct FloorAnnouncement {
     #[prost(uint64, tag = "3")]
     version: u64,
 }
@@ -65,7 +65,7 @@ impl AccountsFloor {
             matches!(service, Some(Service::Hello | Service::Relay))
         };
         if let Some(first) = frames.iter().position(|frame| !is_handshake(frame)) {
-            let body = Announcement { version }.encode_to_vec();
+            let body = FloorAnnouncement { version }.encode_to_vec();
             frames.insert(first, Frame::new(Service::Relay, 0, body.into()));
             *announced = version;
         }
@@ -78,7 +78,7 @@ pub(crate) fn announced_version(frame: &Frame) -> Option<u64> {
     if frame.service != Service::Relay as u8 || frame.id != 0 || frame.body.is_empty() {
         return None;
     }
-    let announcement = Announcement::decode(&frame.body[..]).ok()?;
+    let announcement = FloorAnnouncement::decode(&frame.body[..]).ok()?;
     Some(announcement.version)
 }
 
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn the_previous_release_reads_an_announcement_as_a_ping() {
-        let body = Announcement { version: 7 }.encode_to_vec();
+        let body = FloorAnnouncement { version: 7 }.encode_to_vec();
         assert!(Recipient::decode(&body[..]) == Ok(Recipient::default()));
     }
 

@@ -18,7 +18,7 @@ use crate::files::{
     FileLoader, certificates, from_disk, from_small_file, presented, presented_files, provider,
 };
 use crate::reload::Reloading;
-use crate::sessions::{Session, Sessions};
+use crate::sessions::{OpenSessions, Session};
 use crate::verifier::{self, TrustFiles};
 use crate::{Error, Identity, Issued, Revocable, Stream, unverified};
 
@@ -178,7 +178,7 @@ pub fn config_without_roots() -> Result<ClientConfig, Error> {
 /// Opens TLS connections.
 pub struct Connector {
     config: Reloading<LoadedClientConfig>,
-    sessions: Sessions,
+    sessions: OpenSessions,
 }
 
 impl std::fmt::Debug for Connector {
@@ -203,7 +203,7 @@ impl Connector {
         };
         Ok(Connector {
             config: Reloading::new(paths, Box::new(make))?.renewing(issued.as_ref()),
-            sessions: Sessions::default(),
+            sessions: OpenSessions::default(),
         })
     }
 
@@ -225,7 +225,7 @@ impl Connector {
         };
         Ok(Connector {
             config: Reloading::new(Vec::new(), Box::new(move |_| Ok(loaded.clone())))?,
-            sessions: Sessions::default(),
+            sessions: OpenSessions::default(),
         })
     }
 

@@ -34,7 +34,7 @@ pub use explain::{explain, root_cause};
 pub use files::{Error, Identity, share_a_certificate};
 pub use log_budget::LogBudget;
 pub use reload::{on_reload_failure, request_reload};
-pub use secret::{Holder, InitialNode, Issued, PemCredentials, Secret, SecretStatus};
+pub use secret::{CertificateHolder, InitialNode, Issued, PemCredentials, Secret, SecretStatus};
 pub use server::{Acceptor, ServerFiles, Version};
 pub use sessions::Revocable;
 pub use stagger::connect_any;

@@ -15,7 +15,7 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 
 use crate::files::{FileLoader, presented, presented_files, provider};
 use crate::reload::Reloading;
-use crate::sessions::{Session, Sessions};
+use crate::sessions::{OpenSessions, Session};
 use crate::verifier::{self, TrustFiles};
 use crate::{Error, Identity, Issued, LogBudget, Revocable, SecretStatus, certificate, root_cause};
 
@@ -117,7 +117,7 @@ pub struct Acceptor {
     refusals: LogBudget,
     client_names: Vec<String>,
     is_for_peers: bool,
-    sessions: Sessions,
+    sessions: OpenSessions,
 }
 
 impl std::fmt::Debug for Acceptor {
@@ -137,7 +137,7 @@ impl Acceptor {
             client_names: files.client_names.clone(),
             is_for_peers: files.is_for_peers,
             refusals: LogBudget::default(),
-            sessions: Sessions::default(),
+            sessions: OpenSessions::default(),
             presented: Reloading::new(paths, Box::new(move |load| files.presented(load)))?
                 .renewing(issued.as_ref()),
         })

@@ -35,9 +35,9 @@ pub(crate) struct Session {
 
 /// The open connections of an acceptor or a connector.
 #[derive(Debug, Default)]
-pub(crate) struct Sessions(Mutex<Vec<Weak<Session>>>);
+pub(crate) struct OpenSessions(Mutex<Vec<Weak<Session>>>);
 
-impl Sessions {
+impl OpenSessions {
     /// Registers a connection whose handshake used this version of the files, or a later one.
     pub(crate) fn register<S>(
         &self,

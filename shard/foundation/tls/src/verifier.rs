@@ -15,7 +15,7 @@ use x509_parser::prelude::{ExtendedKeyUsage, FromDer as _, X509Certificate};
 
 use crate::files::{FileLoader, certificates, provider};
 use crate::revocation::Revoked;
-use crate::{Error, Holder, Issued};
+use crate::{CertificateHolder, Error, Issued};
 
 const INVALID_CA: &str = "the file contains a certificate that is not valid X.509";
 
@@ -147,7 +147,7 @@ pub(crate) fn of_clients(
     let mut builder = WebPkiClientVerifier::builder_with_provider(roots, provider());
     let is_for_peers = files
         .issued
-        .is_some_and(|issued| matches!(issued.holder, Holder::Peer(_)));
+        .is_some_and(|issued| matches!(issued.holder, CertificateHolder::Peer(_)));
     if files.ca.is_none() && !is_for_peers {
         builder = builder.allow_unauthenticated();
     }

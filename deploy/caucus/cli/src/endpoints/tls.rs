@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 
 use caucus_sdk::{ClientFiles, Identity};
-use caucus_tls::{Holder, Issued, Secret};
+use caucus_tls::{CertificateHolder, Issued, Secret};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
 use super::variable;
@@ -49,7 +49,7 @@ impl TlsArgs {
     /// Returns the files in the form that the TLS client takes.
     pub fn files(&self) -> ClientFiles {
         // A node ignores the certificate of a request that has a password.
-        let holder = Holder::Root;
+        let holder = CertificateHolder::Root;
         ClientFiles {
             issued: self.secret.clone().map(|secret| Issued { secret, holder }),
             ..client_files([&self.tls_ca, &self.tls_cert, &self.tls_key])

@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use caucus_tls::{ClientFiles, Holder, Identity, Issued, ServerFiles, Version};
+use caucus_tls::{CertificateHolder, ClientFiles, Identity, Issued, ServerFiles, Version};
 use serde::{Deserialize, Serialize};
 
 use super::Config;
@@ -121,7 +121,7 @@ impl Config {
         }
     }
 
-    fn issued(&self, holder: fn(Vec<String>) -> Holder) -> Option<Issued> {
+    fn issued(&self, holder: fn(Vec<String>) -> CertificateHolder) -> Option<Issued> {
         Some(Issued {
             secret: self.security.secret()?,
             holder: holder(self.hosts()),
@@ -133,7 +133,7 @@ impl Config {
         let tls = &self.tls;
         self.has_client_tls().then(|| ServerFiles {
             identity: identity(&tls.cert, &tls.key),
-            issued: self.issued(Holder::Server),
+            issued: self.issued(CertificateHolder::Server),
             is_for_peers: false,
             client_ca: given(&tls.client_ca),
             revoked: given(&tls.client_crl),
@@ -154,7 +154,7 @@ impl Config {
                 ca: given(&tls.peer_ca),
                 revoked: given(&tls.peer_crl),
                 identity: identity(&tls.peer_cert, &tls.peer_key),
-                issued: self.issued(Holder::Peer),
+                issued: self.issued(CertificateHolder::Peer),
             };
             let server = ServerFiles {
                 identity: client.identity.clone(),

@@ -174,11 +174,8 @@ pub(crate) async fn run(
     let failure = failures::watch(&config, &data_dir, &node, engine.clone(), stop.clone())?;
     let (joined, mut serving) = (shutdown.run_until_cancelled(node.join()).await, None);
     if let Some((number, cluster_id)) = joined.transpose()? {
-        let id = NonZeroU32::new(number.0).expect("a registered node has a nonzero ID");
         let identity = (number, &cluster_id[..], data_dir.cluster_id().is_none());
-        data_dir.remember(id, &cluster_id)?;
-        creation::record(&config);
-        caucus_planted::node_started(number.0).map_err(NodeError::System)?;
+        record_membership(&config, &mut data_dir, number, &cluster_id)?;
         let roles = node.start_serving(number).await?;
         let recorder = ActivityRecorder::start(&config, identity, (&node, &roles));
         let here = here(&config, number, &engine, (&probes, &schedule));
@@ -203,6 +200,19 @@ pub(crate) async fn run(
     }
     shutdown.cancel();
     stop_node(node, serving, failure, &mut data_dir).await
+}
+
+/// Persists the result of the node's registration.
+fn record_membership(
+    config: &ValidatedConfig,
+    data_dir: &mut DataDir,
+    node: NodeId,
+    cluster_id: &[u8],
+) -> Result<(), NodeError> {
+    let id = NonZeroU32::new(node.0).expect("a registered node has a nonzero ID");
+    data_dir.remember(id, cluster_id)?;
+    creation::record(config);
+    caucus_planted::node_started(node.0).map_err(NodeError::System)
 }
 
 /// Stops the node, and records the level of the catalog that the stop has flushed. The node may not have received its map.

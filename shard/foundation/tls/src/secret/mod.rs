@@ -24,7 +24,7 @@ const HEADER: &str = "\
 # The secret of a Caucus cluster. Its holder can administer the cluster and add nodes, so keep it private.
 # Every node needs an identical copy.
 ";
-/// The user name in the certificate of [`Holder::Root`].
+/// The user name in the certificate of [`CertificateHolder::Root`].
 const ROOT: &str = "root";
 /// The validity of a certificate that is kept in memory.
 const ISSUED_VALIDITY: Duration = Duration::from_hours(90 * 24);
@@ -180,12 +180,12 @@ pub struct Issued {
     /// The secret file.
     pub secret: PathBuf,
     /// The holder of the certificate.
-    pub holder: Holder,
+    pub holder: CertificateHolder,
 }
 
 /// The holder of an [`Issued`] certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Holder {
+pub enum CertificateHolder {
     /// A client that acts as the user `root`.
     Root,
     /// The client port of a node with these host names and IP addresses.
@@ -198,8 +198,8 @@ impl Issued {
     fn authority(&self, load: FileLoader<'_>) -> Result<Authority, Error> {
         let secret = Secret::load(&self.secret, load)?;
         Ok(match self.holder {
-            Holder::Root | Holder::Server(_) => secret.client_ca,
-            Holder::Peer(_) => secret.peer_ca,
+            CertificateHolder::Root | CertificateHolder::Server(_) => secret.client_ca,
+            CertificateHolder::Peer(_) => secret.peer_ca,
         })
     }
 
@@ -222,9 +222,9 @@ impl Issued {
     /// Issues a certificate for a new key.
     pub(crate) fn issue(&self, load: FileLoader<'_>) -> Result<CertifiedKey, Error> {
         let (name, hosts, usages): (_, &[String], &[_]) = match &self.holder {
-            Holder::Root => (ROOT, &[], &[ClientAuth]),
-            Holder::Server(hosts) => ("Caucus node", hosts, &[ServerAuth]),
-            Holder::Peer(hosts) => ("Caucus peer", hosts, &[ServerAuth, ClientAuth]),
+            CertificateHolder::Root => (ROOT, &[], &[ClientAuth]),
+            CertificateHolder::Server(hosts) => ("Caucus node", hosts, &[ServerAuth]),
+            CertificateHolder::Peer(hosts) => ("Caucus peer", hosts, &[ServerAuth, ClientAuth]),
         };
         let authority = self.authority(load)?;
         let pem = authority.issue(name, hosts, usages, ISSUED_VALIDITY)?;

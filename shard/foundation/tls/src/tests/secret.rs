@@ -4,7 +4,7 @@ use tokio::io::DuplexStream;
 use tokio_rustls::TlsStream;
 
 use super::*;
-use crate::{Holder, Issued, Revocable, Secret};
+use crate::{CertificateHolder, Issued, Revocable, Secret};
 
 const HOST: &str = "localhost:1";
 
@@ -27,7 +27,7 @@ impl SecretFile {
         fs::rename(new, self.path()).unwrap();
     }
 
-    fn client(&self, holder: Holder) -> ClientFiles {
+    fn client(&self, holder: CertificateHolder) -> ClientFiles {
         let secret = self.path();
         ClientFiles {
             issued: Some(Issued { secret, holder }),
@@ -35,7 +35,7 @@ impl SecretFile {
         }
     }
 
-    fn server(&self, holder: Holder) -> Acceptor {
+    fn server(&self, holder: CertificateHolder) -> Acceptor {
         let files = ServerFiles {
             identity: None,
             is_for_peers: holder == peer(),
@@ -65,12 +65,12 @@ impl SecretFile {
     }
 }
 
-fn peer() -> Holder {
-    Holder::Peer(vec!["localhost".to_owned()])
+fn peer() -> CertificateHolder {
+    CertificateHolder::Peer(vec!["localhost".to_owned()])
 }
 
-fn server() -> Holder {
-    Holder::Server(vec!["localhost".to_owned()])
+fn server() -> CertificateHolder {
+    CertificateHolder::Server(vec!["localhost".to_owned()])
 }
 
 /// Returns a secret before, during and after a rotation.
@@ -83,9 +83,9 @@ fn rotation() -> [Secret; 3] {
     [before, during, after]
 }
 
-type End = Revocable<TlsStream<DuplexStream>>;
+type ConnectionEnd = Revocable<TlsStream<DuplexStream>>;
 
-async fn open(acceptor: &Acceptor, connector: &Connector) -> (End, End) {
+async fn open(acceptor: &Acceptor, connector: &Connector) -> (ConnectionEnd, ConnectionEnd) {
     let (here, there) = duplex(1 << 16);
     tokio::try_join!(
         acceptor.accept(here),
@@ -95,7 +95,7 @@ async fn open(acceptor: &Acceptor, connector: &Connector) -> (End, End) {
 }
 
 /// Whether a waiting read fails within ten seconds of the paused clock.
-async fn is_closed(end: &mut End, enforcer: impl Future<Output = ()>) -> bool {
+async fn is_closed(end: &mut ConnectionEnd, enforcer: impl Future<Output = ()>) -> bool {
     tokio::select! {
         read = end.read_u8() => read.is_err(),
         _ = tokio::time::timeout(Duration::from_secs(10), enforcer) => false,
@@ -112,7 +112,11 @@ async fn only_adjacent_steps_of_a_rotation_accept_each_other() {
             let is_adjacent = from.abs_diff(to) < 2;
             for (holder, client, expected) in [
                 (peer(), client.client(peer()), is_adjacent),
-                (server(), client.client(Holder::Root), is_adjacent),
+                (
+                    server(),
+                    client.client(CertificateHolder::Root),
+                    is_adjacent,
+                ),
                 (server(), application, is_adjacent && (from, to) != (1, 0)),
             ] {
                 let result = connect_pair(&node.server(holder.clone()), client, HOST).await;
@@ -211,7 +215,7 @@ async fn a_revocation_closes_only_the_connections_of_that_certificate() {
 async fn a_node_renews_its_certificate() {
     let file = SecretFile::new(&Secret::generate().unwrap());
     let acceptor = file.server(server());
-    let connector = Connector::open(file.client(Holder::Root), Vec::new()).unwrap();
+    let connector = Connector::open(file.client(CertificateHolder::Root), Vec::new()).unwrap();
     let mut leaves = Vec::new();
     for minutes in [0, 1, 10] {
         tokio::time::advance(Duration::from_mins(minutes)).await;
