@@ -231,7 +231,7 @@ fn a_damaged_file_is_refused_without_a_quotation() {
     let (file, text) = (SecretFile::new(&secret), secret.to_text());
     let lines = Vec::from_iter(text.lines());
     let truncated = (0..lines.len()).map(|count| lines[..count].join("\n"));
-    for damaged in truncated.chain([text.replace("key = ", ""), text.replace("PRIVATE", "!")]) {
+    for damaged in truncated.chain([text.replace("key = ", ""), text.replace("MIG", "M!G")]) {
         fs::write(file.path(), damaged).unwrap();
         let error = Secret::read(&file.path()).unwrap_err().to_string();
         assert!(
