@@ -86,7 +86,10 @@ impl SignOuts {
     fn distinct_expiry_s(&self, least: u64) -> u64 {
         let next = |last: u64| (last + 1).clamp(least, least + EXTENSION_S_MAX);
         let order = Ordering::Relaxed;
-        next(self.last_expiry_s.update(order, order, next))
+        let updated = self
+            .last_expiry_s
+            .try_update(order, order, |last| Some(next(last)));
+        next(updated.unwrap_or_else(|last| last))
     }
 }
 

@@ -107,6 +107,7 @@ pub struct SessionEnd {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::validity::COPIED_PASSWORD;
     use crate::{
         AccountRefusal, Accounts, AtomicChanges, Change, ChangeEnvelope, ChangeOptions, NewUser,
         UserSpec,

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{OldPassword, SessionId, User};
 
 /// Marks the version of an old password that was never current in this cluster, so that it matches no earlier token.
-const COPIED_PASSWORD: u64 = 1 << 63;
+pub(crate) const COPIED_PASSWORD: u64 = 1 << 63;
 
 impl OldPassword {
     /// Returns the record to store at `version`, or `None` for an empty hash. A password that the user has had so far keeps
