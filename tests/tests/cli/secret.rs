@@ -366,10 +366,7 @@ fn an_application_keeps_its_certificate_across_a_failover_and_a_rotation() {
     standby.run("cluster status --wait").succeeds();
     let url = |operator: &Operator| {
         let nodes = operator.run("node list -o json").json();
-        format!(
-            "https://{}",
-            nodes["nodes"][0]["client_address"].as_str().unwrap()
-        )
+        format!("https://{}", nodes[0]["client_address"].as_str().unwrap())
     };
     primary
         .run("credentials app --readwrite /app/ --dir app")
