@@ -203,20 +203,14 @@ impl DataDir {
         self.identity.requires_credentials
     }
 
-    /// Records whether the node requires credentials.
-    pub(crate) fn set_requires_credentials(
+    /// Records whether the node requires credentials, and the IP address that it advertises to its peers.
+    pub(crate) fn record_exposure(
         &mut self,
         requires_credentials: bool,
+        peer_ip: Option<IpAddr>,
     ) -> Result<(), Error> {
         self.replace(DataDirIdentity {
             requires_credentials,
-            ..self.identity.clone()
-        })
-    }
-
-    /// Records the IP address that the node advertises to its peers.
-    pub(crate) fn set_peer_ip(&mut self, peer_ip: Option<IpAddr>) -> Result<(), Error> {
-        self.replace(DataDirIdentity {
             peer_ip,
             ..self.identity.clone()
         })

@@ -48,9 +48,6 @@ pub(super) fn check_authentication(
             "authentication is disabled, so any client would have full access until `caucus auth enable`: {remedies}"
         )));
     }
-    let advertised = config.advertise_peer().parse::<SocketAddr>().ok();
-    let advertised = advertised.filter(|_| config.security.secret().is_some());
-    data_dir.set_peer_ip(advertised.map(|address| address.ip()))?;
     if !config.is_local() && !config.security.open.is_empty() {
         let ports = &config.security.open;
         tracing::warn!(
@@ -58,7 +55,9 @@ pub(super) fn check_authentication(
             "security.open is set: these ports accept plaintext, and need no authentication"
         );
     }
-    Ok(data_dir.set_requires_credentials(is_required)?)
+    let advertised = config.advertise_peer().parse::<SocketAddr>().ok();
+    let advertised = advertised.filter(|_| config.security.secret().is_some());
+    Ok(data_dir.record_exposure(is_required, advertised.map(|address| address.ip()))?)
 }
 
 /// Logs an error if the cluster has disabled authentication, although this node requires it.
